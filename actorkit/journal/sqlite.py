@@ -14,6 +14,7 @@ import threading
 from collections.abc import Awaitable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import starmap
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -49,7 +50,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite_append import Appender
 from actorkit.journal.sqlite_errors import read_error
-from actorkit.journal.sqlite_events import READ_EVENTS, READ_STARTS, page_of, starts_of
+from actorkit.journal.sqlite_events import IS_SMALL, READ_EVENTS, READ_LOGS, READ_STARTS, page_of, records_of, starts_of
 from actorkit.journal.sqlite_process import AppendHelper
 from actorkit.journal.sqlite_runs import ACTIVE_RUNS, COUNT_RUNS, READ_RUNS
 from actorkit.journal.sqlite_schema import POSITION_BITS, POSITION_MASK, look_up, touch
@@ -59,17 +60,15 @@ __all__ = ["SqliteJournal"]
 
 _SQLITE_OLDEST = (3, 35, 0)
 
-_COLUMNS = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
+_RECORD = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
     coalesce(record.sequence, 0), record.type, record.version, record.payload, record.time_us, record.epoch,
-    record.metadata, record.key, record.outcome"""
-_RECORD = f"{_COLUMNS} FROM record JOIN stream ON stream.id = record.stream"
+    record.metadata, record.key, record.outcome FROM record JOIN stream ON stream.id = record.stream"""  # noqa: S608
 _READ_STREAM = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, sequence, type, version, payload, time_us,
     epoch, metadata, key, outcome FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?1) AND sequence > ?2 ORDER BY sequence LIMIT ?3"""  # noqa: S608
 _READ_LOG = f"{_RECORD} WHERE record.log > ? AND record.log <= ? ORDER BY record.log LIMIT ?"
-_READ_LOGS = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}})
-    {_COLUMNS} FROM wanted CROSS JOIN record ON record.log > first AND record.log <= last
-    CROSS JOIN stream ON stream.id = record.stream ORDER BY record.log"""
+_READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} WHERE row IN (
+    SELECT row FROM wanted CROSS JOIN record ON log > first AND log <= last WHERE NOT {IS_SMALL})"""  # noqa: S608
 _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key IS NOT NULL AND record.time_us >= ?"
 _FIND_KEY = f"{_RECORD} WHERE {_KEYED} AND record.key = ? ORDER BY record.row DESC LIMIT 1"
 _RECENT_KEYS = f"{_RECORD} WHERE {_KEYED} ORDER BY record.time_us DESC, record.row DESC LIMIT ?"
@@ -253,9 +252,13 @@ class SqliteJournal:
         wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
         keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
         records: list[Recorded] = []
-        for _, statement, parameters in look_up(_READ_LOGS, keys):
-            records += [Recorded(*row) for row in await self._read(statement, tuple(parameters))]
-        return records
+        for _, statement, parameters in look_up(READ_LOGS, keys):
+            records += records_of((await self._read(statement, tuple(parameters)))[0])
+        if len(records) < sum(max(last - first, 0) for first, last in keys):
+            # Some are large, or not there.
+            for _, statement, parameters in look_up(_READ_LARGE, keys):
+                records += starmap(Recorded, await self._read(statement, tuple(parameters)))
+        return sorted(records, key=attrgetter("shard", "position"))
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
         rows = await self._read(_FIND_KEY, (stream, since_us, key))
@@ -391,8 +394,8 @@ class SqliteJournal:
 
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         asked = None if shards is None else json.dumps(list(shards))
-        found = {row[0]: ShardStatus(*row) for row in await self._read(members.STATUS, (asked,))}
-        return [found[shard] for shard in (found if shards is None else shards)]
+        found = {row[0]: ShardStatus(*row) for row in json.loads((await self._read(members.STATUS, (asked,)))[0][0])}
+        return [found[shard] for shard in (sorted(found) if shards is None else shards)]
 
     # -------------------------------------------------------------------------------------------------------- forms
 

@@ -1,4 +1,4 @@
-"""A replay's reads from SQLite: a page of events as one row.
+"""Reads from SQLite for replays and projections: a page of events as one row.
 
 The interpreter's lock is taken and let go once for each row that is read. So rows of their own cost a replay as much as
 folding them does, and against a busy event loop each of them waits for its turn. Here SQLite itself puts a page
@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.protocols import EventPage, StoredEvent, StreamStart
-from actorkit.journal.sqlite_schema import KEYS_AT_ONCE
+from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
+from actorkit.journal.sqlite_schema import KEYS_AT_ONCE, POSITION_BITS, POSITION_MASK
 
-__all__ = ["READ_EVENTS", "READ_STARTS", "page_of", "starts_of"]
+__all__ = ["IS_SMALL", "READ_EVENTS", "READ_LOGS", "READ_STARTS", "page_of", "records_of", "starts_of"]
 
 _RANGE = "record.stream = start.stream AND sequence BETWEEN first AND first + ?3 - 1"
 READ_EVENTS = f"""
@@ -62,6 +62,18 @@ READ_STARTS = """
     FROM event CROSS JOIN record USING (row) WHERE total <= ?"""
 """The first events of many streams, as far as they fit into so many bytes."""
 
+IS_SMALL = "length(payload) + length(metadata) + coalesce(length(outcome), 0) <= 4096"
+READ_LOGS = f"""
+    WITH wanted(n, first, last) AS (VALUES {{wanted}})
+    SELECT json_group_array(log >> {POSITION_BITS}), json_group_array(log & {POSITION_MASK}), json_group_array(name),
+        json_group_array(coalesce(sequence, 0)), json_group_array(type), json_group_array(version),
+        json_group_array(time_us), json_group_array(epoch), json_group_array(key), json_group_array(outcome IS NULL),
+        group_concat(printf('%ds%ds%ds', length(payload), length(metadata), length(outcome)), ''),
+        CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
+    FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
+    WHERE {IS_SMALL}"""  # noqa: S608 - our own constants
+"""The small records in ranges of the logs. With large ones it could be more than SQLite puts into a row."""
+
 _integers = msgspec.json.Decoder(list[int]).decode
 _texts = msgspec.json.Decoder(list[str]).decode
 _starts = msgspec.json.Decoder(list[tuple[int, int, int, int]]).decode
@@ -90,6 +102,17 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
         sequences, kinds = sorted(sequences), [kinds[number] for number in order]
         payloads = [payloads[number] for number in order]
     return EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head)
+
+
+def records_of(row: Sequence[Any]) -> list[Recorded]:
+    """The records that ``READ_LOGS`` gives. Raises ``JournalCorrupt`` where its columns contradict each other."""
+    *heads, times, epochs, keys, missing = map(msgspec.json.decode, row[:-2])
+    try:
+        parts = struct.Struct(f"<{row[-2] or ''}").unpack(row[-1] or b"")
+    except struct.error as error:
+        raise JournalCorrupt(f"{heads[2][0]} and others: the records have other lengths") from error
+    outcomes = [None if is_missing else outcome for is_missing, outcome in zip(missing, parts[2::3], strict=True)]
+    return list(map(Recorded, *heads, parts[::3], times, epochs, parts[1::3], keys, outcomes))
 
 
 def starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[list[StreamStart], int]:

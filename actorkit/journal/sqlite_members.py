@@ -24,8 +24,8 @@ from actorkit.journal.sqlite_lock import close_file, fcntl, open_file
 __all__ = ["STATUS", "Members", "acquire", "has_members", "release"]
 
 _OWNERS = "shard JOIN lease USING (shard) LEFT JOIN member ON member.member = lease.owner"
-STATUS = f"""SELECT shard, coalesce(member, ''), epoch, head FROM {_OWNERS}
-    WHERE ?1 IS NULL OR shard IN (SELECT value FROM json_each(?1)) ORDER BY shard"""  # noqa: S608 - our own constant
+STATUS = f"""SELECT json_group_array(json_array(shard, coalesce(member, ''), epoch, head)) FROM {_OWNERS}
+    WHERE ?1 IS NULL OR shard IN (SELECT value FROM json_each(?1))"""  # noqa: S608 - our own constant
 _LEASE = f"SELECT coalesce(member, ''), epoch, head FROM {_OWNERS} WHERE shard = ?"  # noqa: S608 - our own constant
 
 

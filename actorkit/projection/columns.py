@@ -145,9 +145,10 @@ class Columns:
 def is_text(value: str) -> bool:
     """False for what PostgreSQL does not keep as text: NUL, and halves of characters."""
     try:
-        return b"\0" not in value.encode()
+        value.encode()
     except UnicodeEncodeError:
         return False
+    return "\0" not in value
 
 
 def _type_of(declared: Any) -> sa.types.TypeEngine[Any] | None:

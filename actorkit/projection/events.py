@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypeVar, get_args, get_type_hints
+from typing import Any, TypeVar, get_args, get_type_hints
 
 import msgspec
 
@@ -46,7 +46,7 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
         return f"{self.type}/{self.entity}/{self.version}"
 
 
-class Handler(NamedTuple):
+class Handler(msgspec.Struct, frozen=True):
     """What is done with events of one class."""
 
     function: Callable[..., Any]
@@ -116,6 +116,8 @@ class Sources:
         self._handlers: dict[tuple[str, str], Handler] = {}
         self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], Handler]] = {}
         """With what decodes an event in its current version, as most are."""
+        self._prefixes: dict[str, tuple[str, ...]] = {}
+        """By event, how the streams begin that have it."""
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
         for event, handler in handlers.items():
             having = [each for each in chosen if event in each.events]
@@ -127,6 +129,7 @@ class Sources:
             for each in having:
                 self.types[each.name] = each
                 self._handlers[each.name, event.event_name] = handler
+                self._prefixes[event.event_name] = (*self._prefixes.get(event.event_name, ()), f"{each.name}/")
                 decode = each.codec.decoder_of(event)
                 self._current[each.name, event.event_name, event.event_version] = decode, handler
 
@@ -136,7 +139,7 @@ class Sources:
         return {"/".join(names) for names in self._handlers}
 
     def wants(self, record: Recorded) -> bool:
-        return (record.stream.partition("/")[0], record.type) in self._handlers
+        return record.stream.startswith(self._prefixes.get(record.type, ()))
 
     def read(self, record: Recorded) -> tuple[Callable[..., Any], tuple[Any, ...]] | None:
         """The method for an event that is wanted, and what it gets; ``None``: ``when`` leaves it out.

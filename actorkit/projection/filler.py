@@ -14,10 +14,11 @@ import asyncio
 import secrets
 import traceback
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
-from itertools import chain
+from itertools import chain, groupby
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -42,6 +43,8 @@ _CLAIM: Final = (LETTER.c.id, LETTER.c.shard, LETTER.c.stream, LETTER.c.sequence
 """What it takes to try an event again. (The event itself may be large.)"""
 _LOOK_S: Final = 1.0
 """How often it is looked whether a person has said something; and after a failure of a database."""
+_ASK_S: Final = 0.25
+"""How often whoever waits for this process asks whether another one was quicker."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have taken.", ["projection"])
 _LAG = Gauge("actorkit_projection_lag_seconds", "How old the oldest event was that was taken last.", ["projection"])
@@ -130,6 +133,8 @@ class Filler:
         """Events that only another release has methods for."""
         self._positions: dict[int, int] = {}
         """By shard, where its log goes on; as far as that is known."""
+        self._shards: set[int] = set()
+        """Those that it has looked at last."""
         self._ahead: asyncio.Task[list[_Page]] | None = None
         """Reads what comes next while a full transaction is stored."""
         self._next = 0
@@ -144,6 +149,21 @@ class Filler:
         self._has_looked = asyncio.Event()
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
         self._begun = datetime.now(UTC)
+        self._has_moved = asyncio.Event()
+        """Set, and replaced, by each transaction of this process."""
+        # Making a statement takes longer than running it. Cursors come as one text: SQLite's driver has to get the
+        # interpreter's lock from the loop for each row.
+        mine, shard = self._mine(CURSOR), sa.cast(CURSOR.c.shard, sa.Text)
+        cursors = sa.func.aggregate_strings(shard + " " + sa.cast(CURSOR.c.position, sa.Text), " ")
+        events = sa.select(STATE.c.events).where(self._mine(STATE)).scalar_subquery()
+        self._read_cursors = sa.select(cursors).where(mine)
+        self._read_moved = sa.select(cursors, events).where(mine, CURSOR.c.mover == sa.bindparam("mover"))
+        self._move_cursor = sa.update(CURSOR).where(
+            mine, CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("after")
+        )
+        self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(
+            self._mine(LETTER), LETTER.c.state.in_(_WAITING)
+        )
 
     def _mine(self, table: sa.Table) -> Any:
         return sa.and_(table.c.name == self._output.name, table.c.version == self._output.version)
@@ -190,8 +210,7 @@ class Filler:
 
     async def _cursors(self) -> dict[int, int]:
         async with self._engine.connect() as db:
-            found = await db.execute(sa.select(CURSOR.c.shard, CURSOR.c.position).where(self._mine(CURSOR)))
-            return dict(tuple(each) for each in found)
+            return _positions_in(await db.scalar(self._read_cursors))
 
     async def _heads(self) -> dict[int, int]:
         return {each.shard: each.head for each in await self._source.store.status() if each.head}
@@ -204,9 +223,16 @@ class Filler:
 
     async def _ask(self) -> tuple[dict[int, int], dict[str, int]]:
         # In this order: what a cursor has passed is put aside by then, if it is.
-        cursors = await self._cursors()
         async with self._engine.connect() as db:
-            return cursors, await self._waiting(db)
+            return _positions_in(await db.scalar(self._read_cursors)), await self._waiting(db)
+
+    async def _worth_asking(self, heads: Mapping[int, int]) -> None:
+        """Waits while this process is on its way there itself, which asking the database would only hold up."""
+        mine = {shard: head for shard, head in heads.items() if shard in self._shards}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ASK_S):
+                while self._goes_on and not _has(self._positions, mine):
+                    await self._has_moved.wait()
 
     async def caught_up(self) -> None:
         """Returns once all that is stored now was taken. Raises ``ConfigurationError`` where that will not happen."""
@@ -214,6 +240,7 @@ class Filler:
         await self._has_looked.wait()
         while not self._lost and not _has((await self._how_far())[0], heads):
             await asyncio.sleep(self._settings.poll_s)
+            await self._worth_asking(heads)
         if self._lost:
             raise ConfigurationError(f"{self._output.name} stands still: {self._lost}")
 
@@ -315,6 +342,7 @@ class Filler:
         if mark == self._mark and not self._is_stale:
             return False
         shards = self._source.shards()
+        self._shards = set(shards)
         if self._is_stale or any(shard not in self._positions for shard in shards):
             self._is_stale = False
             await self._find(shards)
@@ -325,6 +353,8 @@ class Filler:
             return False
         taken = await (self._store(pages) if self._output.telling is None else self._tell(pages))
         self._positions |= {page.shard: page.last for page in taken}
+        self._has_moved.set()
+        self._has_moved = asyncio.Event()
         self._count(taken)
         return self._ahead is not None
 
@@ -384,9 +414,7 @@ class Filler:
             self._next = status.shard + 1
         if not ranges:
             return []
-        found: dict[int, list[Recorded]] = {}
-        for record in await store.read_logs(ranges):
-            found.setdefault(record.shard, []).append(record)
+        found = {shard: list(some) for shard, some in groupby(await store.read_logs(ranges), attrgetter("shard"))}
         return [_Page(shard, ranges[shard][0], some[-1].position, some) for shard, some in found.items()]
 
     async def _find(self, shards: Iterable[int]) -> None:
@@ -401,19 +429,14 @@ class Filler:
     async def _move(self, db: AsyncConnection, pages: Sequence[_Page]) -> list[_Page]:
         """Moves the cursors over these pages, but for those of which somebody else has taken something."""
         mover = secrets.token_hex(8)
-        this = CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("after")
-        move = sa.update(CURSOR).where(self._mine(CURSOR), *this)
         # In order, so that two processes never wait for each other.
         ordered = sorted(pages, key=lambda page: page.shard)
         rows = [{"this": page.shard, "after": page.after, "position": page.last, "mover": mover} for page in ordered]
-        await db.execute(move, rows)
+        await db.execute(self._move_cursor, rows)
         # By a look of the same moment: what another release has methods for.
-        events = sa.select(STATE.c.events).where(self._mine(STATE)).scalar_subquery()
-        mine = sa.select(CURSOR.c.shard, events).where(self._mine(CURSOR), CURSOR.c.mover == mover)
-        found = (await db.execute(mine)).all()
-        if found:
-            self._foreign = frozenset(found[0][1] or ()) - self._known
-        moved = {row.shard for row in found}
+        cursors, events = (await db.execute(self._read_moved, {"mover": mover})).one()
+        self._foreign = frozenset(events or ()) - self._known
+        moved = _positions_in(cursors)
         for page in pages:
             if page.shard not in moved:
                 self._positions.pop(page.shard, None)
@@ -423,8 +446,7 @@ class Filler:
 
     async def _waiting(self, db: AsyncConnection) -> dict[str, int]:
         """Entities of which an event was put aside, and which one."""
-        waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._mine(LETTER), LETTER.c.state.in_(_WAITING))
-        return {row.stream.decode(): row.sequence for row in await db.execute(waiting)}
+        return {row.stream.decode(): row.sequence for row in await db.execute(self._read_waiting)}
 
     def _sort(self, records: Iterable[Recorded], waiting: Collection[str]) -> tuple[list[Recorded], _Aside]:
         """The events that there are methods for; and by entity the first one that only another release has a method
@@ -554,11 +576,12 @@ class Filler:
         store = self._source.store
         shard = shard_of(stream, store.shards)
         head = next(each.head for each in await store.status([shard]))
-        why = "nobody has looked yet"
+        why = "it is behind"
         try:
             async with asyncio.timeout(deadline_s):
                 await self._has_looked.wait()
                 while True:
+                    await self._worth_asking({shard: head})
                     cursors, waiting = await self._how_far()
                     if self._lost:
                         why = self._lost
@@ -576,6 +599,12 @@ class Filler:
 
 def _records(pages: Iterable[_Page]) -> Iterator[Recorded]:
     return chain.from_iterable(page.records for page in pages)
+
+
+def _positions_in(cursors: str | None) -> dict[int, int]:
+    """Positions by shard, out of a text that has them in turns."""
+    numbers = [*map(int, (cursors or "").split())]
+    return dict(zip(numbers[::2], numbers[1::2], strict=True))
 
 
 def _has(cursors: Mapping[int, int], heads: Mapping[int, int]) -> bool:

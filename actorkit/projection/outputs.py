@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -86,9 +87,9 @@ async def _called(work: Awaitable[None]) -> None:
 
 
 def _by_stream(records: Sequence[Recorded]) -> dict[str, list[Recorded]]:
-    by_stream: dict[str, list[Recorded]] = {}
+    by_stream: dict[str, list[Recorded]] = defaultdict(list)
     for record in records:
-        by_stream.setdefault(record.stream, []).append(record)
+        by_stream[record.stream].append(record)
     return by_stream
 
 
@@ -98,6 +99,11 @@ class _Rows(Output):
     def __init__(self, table: type[Table], dialect: str) -> None:
         self._table = table
         self._columns = Columns(table, dialect)
+        sql, key, version = self._columns.sql, self._columns.key, self._columns.version
+        wanted = key.in_(sa.bindparam("ids"))
+        if version is not None:
+            wanted = sa.tuple_(key, version).in_(sa.select(key, sa.func.max(version)).where(wanted).group_by(key))
+        self._read_newest, self._store = sa.select(sql).where(wanted), upsert(dialect, sql)
         sources = Sources(table, table.handlers, () if table.entity is None else (table.entity,))
         super().__init__(table.table_name, table.table_version, sources, {table.table_name: self._columns.sql})
         if len(self.sources.types) > 1:
@@ -114,7 +120,11 @@ class _Rows(Output):
         for id in [id for id in by_id if not is_text(id)]:
             first = by_id.pop(id)[0]
             failures[first.stream] = Failure(first, ValueError(f"{id!r} is no text that a database keeps"))
-        before = await self._newest(db, list(by_id))
+        found = await db.execute(self._read_newest, {"ids": list(by_id)})
+        names = list(found.keys())
+        before = {
+            row[self._table.key_name]: row for row in (dict(zip(names, each, strict=True)) for each in found.all())
+        }
         rows: dict[str, list[dict[str, Any]]] = {}
         for id, some in by_id.items():
             rows[id], failure = self._made(id, some, before.get(id))
@@ -139,23 +149,15 @@ class _Rows(Output):
     async def _upsert(self, db: AsyncConnection, rows: list[dict[str, Any]]) -> None:
         if rows:
             async with db.begin_nested():
-                await db.execute(upsert(db.dialect.name, self._columns.sql), rows)
-
-    async def _newest(self, db: AsyncConnection, ids: list[str]) -> dict[str, Any]:
-        sql, key, version = self._columns.sql, self._columns.key, self._columns.version
-        wanted = key.in_(ids)
-        if version is not None:
-            newest = sa.select(key, sa.func.max(version)).where(wanted).group_by(key)
-            wanted = sa.tuple_(key, version).in_(newest)
-        found = await db.execute(sa.select(sql).where(wanted))
-        return {values[key.name]: values for values in found.mappings()}
+                await db.execute(self._store, rows)
 
     def _made(self, id: str, records: Sequence[Recorded], before: Any) -> tuple[list[dict[str, Any]], Failure | None]:
         """The rows after as many of these events as there are until one fails, and that one."""
         version, failure, checks = self._table.version_name, None, False
         has_moments = bool(self._columns.moments)
         while records:
-            taken, is_changed, rows = 0, False, list[dict[str, Any]]()
+            taken, is_changed = 0, False
+            rows: list[dict[str, Any]] = []
             try:
                 row = self._table(**{self._table.key_name: id}) if before is None else self._columns.of_sql(before)
                 for record in records:

@@ -260,6 +260,20 @@ class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
         ]
         assert await store.read_logs({}) == await store.read_logs({0: (3, 3), 3: (4, 2)}) == []
 
+    async def test_logs_that_are_read_at_once_have_all_that_each_has_alone(self, store: Store) -> None:
+        stream, odd = 'pool/\0"ü', bytes(range(256))
+        batch = [
+            some_append(0, b"", odd, stream=stream, key="k\0\\", outcome=b""),
+            some_append(2, odd * 40, b"\0", stream=stream),
+            outcome_of(4, odd, key="refused", stream=stream, time_us=200),
+            some_append(0, shard=1, outcome=odd * 40),
+            some_append(1, shard=1),
+        ]
+        await store.append(batch)
+        alone = [record for shard in (0, 1) for record in await store.read_log(shard, after=0, limit=9)]
+        assert len(alone) == 7
+        assert await store.read_logs({1: (0, 2), 0: (0, 5)}) == alone
+
     @pytest.mark.parametrize("after", [-1, -7])
     async def test_reading_after_less_than_nothing_is_from_the_beginning(self, store: Store, after: int) -> None:
         await store.append([some_append(n, stream="pool/a") for n in range(5)])
