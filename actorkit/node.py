@@ -24,7 +24,7 @@ from actorkit.clustering import Clustering
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed
 from actorkit.ids import NodeId, PersistenceId
-from actorkit.journal.protocols import Append, InboxStore, ShardStatus, Store
+from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.loops import check_loop
@@ -299,10 +299,10 @@ class ActorSystem:
         if self._inbox is not None:
             self._inbox.look()
 
-    def _decided(self, append: Append) -> None:
+    def _decided(self, append: Append, result: Appended) -> None:
         """An append is stored that is not at its end with that."""
         if append.sends or append.reminders:
-            self.courier.decided(append)
+            self.courier.decided(append, result)
         if append.run is not None:
             self.runner.decided(append)
 

@@ -57,9 +57,12 @@ def append_bytes(append: Append) -> int:
     outcome = append.outcome
     size = len(append.metadata) if outcome is None else len(append.metadata) + len(outcome)
     for event in append.events:
-        size += len(event[2])
+        size += len(event.payload)
     if append.sends or append.reminders:
-        size += sum(len(sending[1]) for sending in append.sends) + sum(len(each[2]) for each in append.reminders)
+        for sending in append.sends:
+            size += len(sending.call)
+        for reminder in append.reminders:
+            size += len(reminder.call)
     return size
 
 
@@ -128,8 +131,8 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
 def refusal(append: Append, *, shards: int, payload_max_bytes: int) -> str | None:
     """Why a journal never stores this append, or ``None`` if it does. Cheap: every append passes here."""
     for event in append.events:
-        if len(event[2]) > payload_max_bytes:
-            return f"the payload of {event[0]} has {len(event[2])} bytes: at most {payload_max_bytes} are stored"
+        if len(event.payload) > payload_max_bytes:
+            return f"the payload of {event.type} has {len(event.payload)} bytes: at most {payload_max_bytes} are stored"
     if len(append.metadata) > payload_max_bytes:
         return f"the metadata has {len(append.metadata)} bytes: at most {payload_max_bytes} are stored"
     outcome = append.outcome

@@ -59,7 +59,7 @@ _Name: TypeAlias = tuple[str, str, bool]
 """Of what is due: stream, reminder or target, whether it is a lane."""
 
 
-class _Shard:
+class _StoredShard:
     """One shard's lease and log, when its streams' reminders and lanes are due, and which runs are active."""
 
     __slots__ = ("active", "due", "epoch", "log", "owner")
@@ -113,7 +113,7 @@ class MemoryJournal:
             payload_max_bytes=payload_max_bytes,
         )
         self._open = False
-        self._shards: list[_Shard] = []
+        self._shards: list[_StoredShard] = []
         self._streams: dict[str, _Stream] = {}
         self._snapshots: dict[str, dict[int, StoredSnapshot]] = {}
         self._members: dict[str, Presence] = {}
@@ -150,7 +150,7 @@ class MemoryJournal:
 
     async def open(self, shards: int | None) -> None:
         if not self._shards:
-            self._shards = [_Shard() for _ in range(shards_of_new(shards))]
+            self._shards = [_StoredShard() for _ in range(shards_of_new(shards))]
         elif shards is not None and shards != len(self._shards):
             raise NamespaceMismatch("shards", len(self._shards), shards)
         self._open = True
@@ -182,12 +182,13 @@ class MemoryJournal:
         if leaves_record(append):
             self._record(append)
         head = len(self._shards[append.shard].log)
+        new_lanes = {target for target, _ in append.sends if self._find((append.stream, target, True)) is None}
         self._owe(append, head)
         if append.run is not None:
             self._note(append, append.run)
         for form in append.forms:
             self._forms.setdefault(form[:4], form)
-        return Appended(head)
+        return Appended(head, 0 < len(new_lanes) == len(append.sends))
 
     def _record(self, append: Append) -> None:
         shard = self._shards[append.shard]
@@ -520,7 +521,7 @@ class MemoryJournal:
             answers.append(Acquired(number, shard.epoch, len(shard.log)))
         return answers
 
-    def _owner(self, shard: _Shard) -> str:
+    def _owner(self, shard: _StoredShard) -> str:
         return shard.owner if shard.owner in self._members else ""
 
     async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:

@@ -44,27 +44,13 @@ _LOOK = """
     UNION ALL
     SELECT name, id, 0, coalesce((SELECT max(sequence) FROM record WHERE record.stream = stream.id), 0)
         FROM stream WHERE name = ANY($2::bytea[])"""
-_COLUMNS: Final = (4, 5, 2, 11, 7, 5)
-"""Shards; what must be there to be settled; new streams; records; what is settled and owed; forms."""
-_APPEND = f"SELECT wrong, which FROM append({', '.join(f'${n}' for n in range(1, sum(_COLUMNS) + 1))})"  # noqa: S608
-_RUN_COLUMNS: Final = ("bytea", "bytea", "bytea", "bytea", "bigint", "bigint", "bigint", "bytea", "integer")
-_APPEND_AND_NOTE = f"""
-    WITH appended AS MATERIALIZED ({_APPEND}),
-    noted AS (
-        INSERT INTO run SELECT * FROM unnest(
-            {", ".join(f"${n}::{type}[]" for n, type in enumerate(_RUN_COLUMNS, sum(_COLUMNS) + 1))})
-        WHERE NOT EXISTS (SELECT FROM appended)
-        ON CONFLICT (stream) DO UPDATE SET phase = excluded.phase, step = excluded.step,
-            changed_us = excluded.changed_us, tries = excluded.tries, why = excluded.why, shard = excluded.shard)
-    SELECT * FROM appended"""  # noqa: S608 - our own constants
-"""The same, and the rows of runs if nothing was wrong."""
-
+_APPEND = "SELECT what, which FROM append($1, $2, $3, $4, $5, $6, $7)"
 _APPEND_ONE = """
     WITH moved AS (UPDATE shard SET head = $4 WHERE shard = $1 AND epoch = $2 AND head = $3 RETURNING shard),
     stored AS (INSERT INTO record
         SELECT $5::bigint, $6::bigint, $7::bigint, $8::bigint, $9::bigint, $10::bigint, $11::bytea, $12::bytea,
             $13::bytea, $14::bytea, $15::bytea FROM moved)
-    SELECT 'shard' AS wrong, $1 AS which WHERE NOT EXISTS (SELECT FROM moved)"""
+    SELECT 'shard' AS what, $1 AS which WHERE NOT EXISTS (SELECT FROM moved)"""
 """The same for a single record that comes alone, as where one caller asks after the other: that is half the work."""
 
 
@@ -116,23 +102,24 @@ class Appender:
         gone: set[int] = set()
         for _ in range(_TRIES_MAX):
             await self._look(rest)
-            plan = _Plan(self._shards, self._streams)
-            results = [
-                Refused(refused[n]) if n in refused else plan.add(n, append, gone=n in gone)
-                for n, append in enumerate(batch)
-            ]
+            plan = _Plan(self._shards, self._streams, gone)
+            results = [Refused(refused[n]) if n in refused else plan.add(n, append) for n, append in enumerate(batch)]
             if not plan.heads:
                 return results
             statement, arguments = plan.statement()
             try:
-                wrong = await self._connections.write(statement, *arguments)
+                remarks = await self._connections.write(statement, *arguments)
             except AppendUncertain:
                 self._shards.clear()
                 raise
-            if not wrong:
+            if all(what == "behind" for what, _ in remarks):
                 self._take_over(plan)
+                for _, which in remarks:
+                    result = results[which]
+                    assert isinstance(result, Appended)
+                    results[which] = Appended(result.position)
                 return results
-            for what, which in wrong:
+            for what, which in remarks:
                 if what == "gone":
                     gone.add(which)
                 else:
@@ -185,7 +172,9 @@ class Appender:
 class _Plan:
     """The results of a batch and what is to be stored for them, if what is remembered is right."""
 
-    def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream]) -> None:
+    def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream], gone: set[int]) -> None:
+        """``gone``: the appends of which the server does not have what they settle."""
+        self._gone = gone
         self.heads: dict[int, int] = {}
         """The heads after the batch of all shards that it concerns, also of those where nothing is stored."""
         self.streams: dict[str, tuple[int, int]] = {}
@@ -201,8 +190,8 @@ class _Plan:
         self._there: dict[tuple[bool, str, str], dict[int, bool]] = {}
         """Messages and reminders that the batch itself has sent, set or handled so far: are they there?"""
 
-    def add(self, n: int, append: Append, *, gone: bool) -> AppendResult:
-        """Decides about the next append, the batch's ``n``-th. ``gone``: the server does not have what it settles."""
+    def add(self, n: int, append: Append) -> AppendResult:
+        """Decides about the next append, the batch's ``n``-th."""
         shard = self._shards[append.shard]
         head = self.heads.setdefault(append.shard, shard.head)
         if append.epoch != shard.epoch or shard.epoch == 0:
@@ -213,51 +202,44 @@ class _Plan:
             id, sequence = known.id, known.sequence
         if expected != sequence and (expected != ANY or events):
             return Conflict(sequence)
+        last = head + (len(events) or leaves_record(append))
         if owes(append):
-            if append.settles is not None and not self._settle(n, append, gone=gone):
+            if append.settles is not None and not self._settle(n, append):
                 return Gone()
-            head += len(events) or int(leaves_record(append))
-            self._owe(append, head)
+            self._owe(n, append, last)
             note_run(self._runs, append)
-            if not leaves_record(append):
-                return Appended(head)
-        else:
-            head += len(events) or 1
-        self._record(append, head, id, sequence)
-        if append.forms:
-            self._forms.update(append.forms)
-        self.heads[append.shard] = head
-        return Appended(head)
+        if last > head:
+            self._record(append, (append.shard << POSITION_BITS) + head + 1, id, sequence)
+            if append.forms:
+                self._forms.update(append.forms)
+            self.heads[append.shard] = last
+        return Appended(last, bool(append.sends))
 
-    def _record(self, append: Append, head: int, id: int, sequence: int) -> None:
-        """Adds the rows of an append whose last one is at ``head``. That one carries key and outcome."""
+    def _record(self, append: Append, log: int, id: int, sequence: int) -> None:
+        """Adds the rows of an append, from that place in the logs on. The last one carries key and outcome."""
         events, time_us, epoch, metadata = append.events, append.time_us, append.epoch, append.metadata
-        log = (append.shard << POSITION_BITS) + head - max(len(events) - 1, 0)
         if not id:
             id = log
             self._created.append((id, append.stream.encode()))
         key = None if append.key is None else append.key.encode()
-        add = self._records.append
+        records, last = self._records, sequence + len(events)
         if not events:
-            add((log, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
-        else:
-            for type, version, payload in events[:-1]:
-                sequence += 1
-                add((log, id, sequence, version, time_us, epoch, type.encode(), payload, metadata, None, None))
-                log += 1
-            type, version, payload = events[-1]
+            records.append((log, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
+        for event in events:
             sequence += 1
-            add((log, id, sequence, version, time_us, epoch, type.encode(), payload, metadata, key, append.outcome))
+            row = log, id, sequence, event.version, time_us, epoch, event.type.encode(), event.payload, metadata
+            records.append(row + ((key, append.outcome) if sequence == last else (None, None)))
+            log += 1
         self.streams[append.stream] = id, sequence
 
-    def _settle(self, n: int, append: Append, *, gone: bool) -> bool:
+    def _settle(self, n: int, append: Append) -> bool:
         settles, stream = append.settles, append.stream
         assert settles is not None
         sender, number, name, refusal = settles
         lane = name is None
         other = stream if name is None else name
         there = self._there.setdefault((lane, sender, other), {})
-        if not there.get(number, not gone and (lane or not there)):
+        if not there.get(number, n not in self._gone and (lane or not there)):
             return False
         if number not in there:
             self._settled.append((n, lane, sender.encode(), other.encode(), number))
@@ -266,25 +248,25 @@ class _Plan:
             kind = "handle" if lane else "forget"
         else:
             kind = "refuse" if lane else "refuse reminder"
-        self._owed.append((kind, append.shard, sender.encode(), other.encode(), number, append.time_us, refusal))
+        self._owed.append((n, kind, append.shard, sender.encode(), other.encode(), number, append.time_us, refusal))
         return True
 
-    def _owe(self, append: Append, head: int) -> None:
+    def _owe(self, n: int, append: Append, head: int) -> None:
         shard, stream, owed = append.shard, append.stream.encode(), self._owed
         for name, at_us, call in append.reminders:
             # Whatever reminder of that name there was, it is no more.
             self._there[False, append.stream, name] = {at_us: bool(at_us)}
-            owed.append(("remind" if at_us else "forget", shard, stream, name.encode(), None, at_us, call))
+            owed.append((n, "remind" if at_us else "forget", shard, stream, name.encode(), None, at_us, call))
         number = head << NUMBER_BITS
         for target, call in append.sends:
             self._there.setdefault((True, append.stream, target), {})[number] = True
-            owed.append(("send", shard, stream, target.encode(), number, append.time_us, call))
+            owed.append((n, "send", shard, stream, target.encode(), number, append.time_us, call))
             number += 1
         for target, at_us, tries in append.lanes:
-            owed.append(("wait", shard, stream, target.encode(), tries, at_us, None))
+            owed.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
 
     def statement(self) -> tuple[str, list[Any]]:
-        """What stores it, with its arguments, column by column. Encoding takes long for each that is not null."""
+        """What stores it, with its arguments."""
         known = self._shards
         if len(self._records) == len(self.heads) == 1 and not (
             self._created or self._settled or self._owed or self._forms or self._runs
@@ -292,27 +274,13 @@ class _Plan:
             ((number, head),) = self.heads.items()
             return _APPEND_ONE, [number, known[number].epoch, known[number].head, head, *self._records[0]]
         shards = [(number, known[number].epoch, known[number].head, head) for number, head in self.heads.items()]
-        tables: tuple[Sequence[tuple[Any, ...]], ...] = (
-            shards,
-            self._settled,
-            self._created,
-            self._records,
-            self._owed,
-            # In order, so that two processes that store the same ones never wait for each other.
-            [
-                (type.encode(), event.encode(), *rest, form.encode(), release)
-                for type, event, *rest, form, release in sorted(self._forms)
-            ],
-        )
-        arguments: list[Any] = []
-        for width, rows in zip(_COLUMNS, tables, strict=True):
-            columns = zip(*rows, strict=True) if rows else [()] * width
-            # Where an array is null, all that it has is null.
-            arguments.extend(None if column.count(None) == len(column) else column for column in columns)
-        if not self._runs:
-            return _APPEND, arguments
-        arguments += [
-            [value.encode() if isinstance(value, str) else value for value in column]
-            for column in zip(*self._runs.values(), strict=True)
+        # In order, so that two processes that store the same ones never wait for each other.
+        forms = [
+            (type.encode(), event.encode(), version, form.encode(), release)
+            for type, event, version, form, release in sorted(self._forms)
         ]
-        return _APPEND_AND_NOTE, arguments
+        runs = [
+            (stream.encode(), type.encode(), phase.encode(), step.encode(), begun, changed, tries, why.encode(), shard)
+            for stream, type, phase, step, begun, changed, tries, why, shard in self._runs.values()
+        ]
+        return _APPEND, [shards, self._settled, self._created, self._records, self._owed, forms, runs]

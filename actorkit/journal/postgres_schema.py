@@ -90,7 +90,24 @@ CREATE INDEX run_active ON run(shard, stream) WHERE shard IS NOT NULL;
 """
 """``run.shard`` is null where nobody has to go on with the run."""
 
-STEPS: Final = (_FIRST, _INBOX, _RUNS)
+_BATCHES: Final = """
+CREATE TYPE new_head AS (shard integer, was_epoch bigint, was_head bigint, head bigint);
+CREATE TYPE settlement AS (n integer, lane boolean, stream bytea, name bytea, number bigint);
+CREATE TYPE new_stream AS (id bigint, name bytea);
+CREATE TYPE new_record AS (
+    log bigint, stream bigint, sequence bigint, version bigint, time_us bigint, epoch bigint, type bytea, payload bytea,
+    metadata bytea, key bytea, outcome bytea);
+CREATE TYPE owed AS (
+    n integer, kind text, shard integer, stream bytea, name bytea, number bigint, at_us bigint, body bytea);
+CREATE TYPE new_form AS (type bytea, event bytea, version bigint, form bytea, release bigint);
+CREATE TYPE run_note AS (
+    stream bytea, type bytea, phase bytea, step bytea, begun_us bigint, changed_us bigint, tries bigint, why bytea,
+    shard integer);
+"""
+"""The rows that a batch travels as; ``n`` is the place of an append in it. Arrays of rows cost the client a third of
+what an array for each column does. They are not the tables' own types, so that those can get more columns."""
+
+STEPS: Final = (_FIRST, _INBOX, _RUNS, _BATCHES)
 """What makes each version of the tables out of the one before; the first, out of nothing.
 
 A step that was released stays as it is. Nodes of the release before run on while it is done, and after it: it adds, and
@@ -103,29 +120,20 @@ CREATE OR REPLACE FUNCTION timeline() RETURNS bigint LANGUAGE sql VOLATILE AS $$
 $$;
 
 -- Stores a batch as its client has worked it out, if the shards are as it has remembered them and all that it settles
--- is there. Otherwise nothing is stored, and the rows say what was wrong.
+-- is there. Otherwise nothing is stored, and the rows say which 'shard' is otherwise, or of which append something is
+-- 'gone'. If it is stored, they say which appends have sent a message that waits 'behind' others.
 CREATE OR REPLACE FUNCTION append(
-    shards integer[], epochs bigint[], heads bigint[], new_heads bigint[],
-    settled_numbers integer[], settled_lanes boolean[], settled_streams bytea[], settled_names bytea[],
-    settled_at bigint[],
-    stream_ids bigint[], stream_names bytea[],
-    logs bigint[], streams bigint[], sequences bigint[], versions bigint[], times bigint[], record_epochs bigint[],
-    types bytea[], payloads bytea[], metadatas bytea[], keys bytea[], outcomes bytea[],
-    owed_kinds text[], owed_shards integer[], owed_streams bytea[], owed_names bytea[], owed_numbers bigint[],
-    owed_times bigint[], owed_bodies bytea[],
-    form_types bytea[], form_events bytea[], form_versions bigint[], forms bytea[], form_releases bigint[]
-) RETURNS TABLE(wrong text, which integer) LANGUAGE plpgsql AS $$
+    heads new_head[], settled settlement[], streams new_stream[], records new_record[], changes owed[],
+    forms new_form[], runs run_note[]
+) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY WITH locked AS MATERIALIZED (
-            SELECT shard.*, was.epoch AS was_epoch, was.head AS was_head
-            FROM unnest(shards, epochs, heads) AS was(shard, epoch, head) JOIN shard USING (shard)
+            SELECT shard.*, was_epoch, was_head FROM unnest(heads) AS was JOIN shard USING (shard)
             ORDER BY shard.shard FOR NO KEY UPDATE OF shard)
         SELECT 'shard', shard FROM locked WHERE epoch <> was_epoch OR head <> was_head;
     IF FOUND THEN RETURN; END IF;
-    IF cardinality(settled_numbers) > 0 THEN
-        RETURN QUERY SELECT 'gone', wanted.n
-            FROM unnest(settled_numbers, settled_lanes, settled_streams, settled_names, settled_at)
-                AS wanted(n, lane, stream, name, number)
+    IF cardinality(settled) > 0 THEN
+        RETURN QUERY SELECT 'gone', wanted.n FROM unnest(settled) AS wanted
             WHERE CASE WHEN lane
                 THEN (SELECT true FROM message
                     WHERE sender = wanted.stream AND target = wanted.name AND message.number = wanted.number)
@@ -135,43 +143,43 @@ BEGIN
                 END IS NULL;
         IF FOUND THEN RETURN; END IF;
     END IF;
-    IF cardinality(logs) > 0 THEN
-        UPDATE shard SET head = now.head FROM unnest(shards, heads, new_heads) AS now(shard, was, head)
-            WHERE shard.shard = now.shard AND now.head <> now.was;
-        IF cardinality(stream_ids) > 0 THEN
-            INSERT INTO stream SELECT * FROM unnest(stream_ids, stream_names);
+    IF cardinality(records) > 0 THEN
+        UPDATE shard SET head = now.head FROM unnest(heads) AS now
+            WHERE shard.shard = now.shard AND now.head <> now.was_head;
+        IF cardinality(streams) > 0 THEN
+            INSERT INTO stream SELECT * FROM unnest(streams);
         END IF;
-        INSERT INTO record SELECT * FROM unnest(
-            logs, streams, sequences, versions, times, record_epochs, types, payloads, metadatas, keys, outcomes);
+        INSERT INTO record SELECT * FROM unnest(records);
     END IF;
-    IF cardinality(owed_kinds) > 0 THEN
-        PERFORM owe(owed_kinds, owed_shards, owed_streams, owed_names, owed_numbers, owed_times, owed_bodies);
+    IF cardinality(changes) > 0 THEN
+        RETURN QUERY SELECT 'behind', n FROM owe(changes) AS n;
     END IF;
     IF cardinality(forms) > 0 THEN
-        INSERT INTO form SELECT * FROM unnest(form_types, form_events, form_versions, forms, form_releases)
-            ON CONFLICT DO NOTHING;
+        INSERT INTO form SELECT * FROM unnest(forms) ON CONFLICT DO NOTHING;
+    END IF;
+    IF cardinality(runs) > 0 THEN
+        INSERT INTO run SELECT * FROM unnest(runs)
+            ON CONFLICT (stream) DO UPDATE SET phase = excluded.phase, step = excluded.step,
+                changed_us = excluded.changed_us, tries = excluded.tries, why = excluded.why, shard = excluded.shard;
     END IF;
 END $$;
 
--- Does one after another what the appends of a batch settle and owe. Each row is found by an index, whatever the
--- planner believed of the tables when they were small.
-CREATE OR REPLACE FUNCTION owe(
-    kinds text[], shards integer[], streams bytea[], names bytea[], numbers bigint[], times bigint[], bodies bytea[]
-) RETURNS void LANGUAGE plpgsql AS $$
+-- Does one after another what the appends of a batch settle and owe; returns those whose message is not the first of
+-- its lane. Each row is found by an index, whatever the planner believed of the tables when they were small.
+CREATE OR REPLACE FUNCTION owe(changes owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
 DECLARE
-    op record;
+    op owed;
     emptied bytea[] := '{}';
     emptied_names bytea[] := '{}';
 BEGIN
-    FOR op IN SELECT * FROM unnest(kinds, shards, streams, names, numbers, times, bodies)
-        AS each(kind, shard, stream, name, number, at_us, body)
-    LOOP
+    FOREACH op IN ARRAY changes LOOP
         CASE op.kind
         WHEN 'send' THEN
             -- The lane first: whoever would delete it, since it has become empty, waits for its lock or has it.
             INSERT INTO due VALUES (true, op.stream, op.name, op.shard, op.at_us, 0, NULL)
                 ON CONFLICT (lane, stream, name) DO UPDATE SET at_us = excluded.at_us, tries = 0
                 WHERE NOT EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
+            IF NOT FOUND THEN RETURN NEXT op.n; END IF;
             INSERT INTO message VALUES (op.stream, op.name, op.number, op.body);
         WHEN 'handle', 'refuse' THEN
             IF op.kind = 'refuse' THEN
@@ -240,7 +248,7 @@ CREATE OR REPLACE FUNCTION take_in(
     numbers bigint[], shards integer[], streams bytea[], calls bytea[], refusals bytea[], now_us bigint
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    sent record;
+    sent owed[];
 BEGIN
     WITH taken AS (DELETE FROM inbox WHERE number = ANY(numbers) RETURNING number, transaction),
     given AS MATERIALIZED (
@@ -250,11 +258,10 @@ BEGIN
     refusing AS (
         INSERT INTO refused(shard, sender, target, number, call, refusal, time_us)
         SELECT shard, sender, stream, number, call, refusal, now_us FROM given WHERE refusal IS NOT NULL)
-    SELECT array_agg('send'::text) AS kinds, array_agg(shard) AS shards, array_agg(sender) AS senders,
-        array_agg(stream) AS streams, array_agg(number) AS numbers, array_agg(now_us) AS times, array_agg(call) AS calls
+    SELECT array_agg((0, 'send', shard, sender, stream, number, now_us, call)::owed)
         INTO sent FROM given WHERE refusal IS NULL;
-    IF sent.kinds IS NOT NULL THEN
-        PERFORM owe(sent.kinds, sent.shards, sent.senders, sent.streams, sent.numbers, sent.times, sent.calls);
+    IF sent IS NOT NULL THEN
+        PERFORM owe(sent);
     END IF;
 END $$;
 

@@ -90,7 +90,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 # ------------------------------------------------------------------------------------------------------------ appends
 
 
-class NewEvent(NamedTuple):
+class NewEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """An event that is to be stored."""
 
     type: str
@@ -222,6 +222,8 @@ class Appended(msgspec.Struct, frozen=True, gc=False):
     there where the append has left none."""
 
     position: int
+    first_in_lanes: bool = False
+    """It has sent messages, and each is the first of its lane: they can be delivered without being read again."""
 
 
 class Fenced(msgspec.Struct, frozen=True, gc=False):

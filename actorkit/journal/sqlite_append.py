@@ -133,12 +133,13 @@ class Appender:
             if append.expected != stream.sequence and (append.expected != ANY or append.events):
                 results.append(Conflict(stream.sequence))
                 continue
+            first_in_lanes = False
             if owed is not None:
                 if not owed.settle(append):
                     results.append(Gone())
                     continue
                 records = len(append.events) or int(leaves_record(append))
-                owed.owe(append, shard.head + records)
+                first_in_lanes = owed.owe(append, shard.head + records)
                 note_run(runs, append)
                 if not records:
                     results.append(Appended(shard.head))
@@ -150,7 +151,7 @@ class Appender:
             changed[append.shard] = shard.head
             if append.forms:
                 forms.update(append.forms)
-            results.append(Appended(shard.head))
+            results.append(Appended(shard.head, first_in_lanes))
         if changed:
             names = [value for stream in created for value in (stream.id, stream.name)]
             insert_many(db, "stream(id, name)", 2, names, or_roll_back=or_roll_back)
@@ -232,9 +233,10 @@ def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: Kn
         return
     sequence = stream.sequence + 1
     for event in events[:-1]:
-        rows += (log, id, sequence, *event, time_us, epoch, metadata, None, None)
+        rows += (log, id, sequence, event.type, event.version, event.payload, time_us, epoch, metadata, None, None)
         log += 1
         sequence += 1
-    rows += (log, id, sequence, *events[-1], time_us, epoch, metadata, append.key, append.outcome)
+    event, key, outcome = events[-1], append.key, append.outcome
+    rows += (log, id, sequence, event.type, event.version, event.payload, time_us, epoch, metadata, key, outcome)
     stream.sequence = sequence
     shard.head += len(events)

@@ -19,14 +19,14 @@ __all__ = [
     "ANSWER_MAX_BYTES",
     "FORMAT",
     "HEADER_BYTES",
-    "Answer",
     "Hello",
+    "Receipt",
     "decode_batch",
     "error_of",
     "frame",
     "length_of",
-    "open_answer",
-    "results_answer",
+    "receipt_of",
+    "results_of",
 ]
 
 HEADER_BYTES: Final = 4
@@ -48,22 +48,20 @@ class Hello(msgspec.Struct, frozen=True):
     format: str
 
 
-class Answer(msgspec.Struct, frozen=True, array_like=True):
+class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     """The result of one batch; to ``Hello``: that the file is open, or why not. After a ``JournalFailed`` there comes
     one more answer that says so, to whoever waits or to nobody, and nothing else.
     """
 
-    positions: list[int] | None = None
-    """Everything was appended, up to these positions."""
-    results: list[tuple[int, int | str]] | None = None
-    """Not everything was: for each append the kind of its result, and what that says."""
+    results: list[Appended | tuple[int, int | str]] = []
+    """For each append; of one that is not stored the kind of its result, and what that says."""
     error: tuple[str, str] | None = None
     """The batch as a whole has failed."""
     unreadable: bool = False
     """The batch holds what its declared types do not allow, and was not looked at any further."""
 
 
-_APPENDED, _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(6)
+_FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
 _ERRORS: dict[str, type[JournalError]] = {
     error.__name__: error
     for error in (AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable)
@@ -88,17 +86,13 @@ def decode_batch(content: bytes) -> list[Append]:
     return _decoder.decode(content)
 
 
-def results_answer(results: Sequence[AppendResult]) -> Answer:
+def receipt_of(results: Sequence[AppendResult]) -> Receipt:
     """Returns the answer that is sent for the results of a batch."""
-    if all(type(result) is Appended for result in results):
-        return Answer(positions=[result.position for result in results if isinstance(result, Appended)])
-    return Answer(results=[_described(result) for result in results])
+    return Receipt([result if isinstance(result, Appended) else _described(result) for result in results])
 
 
-def _described(result: AppendResult) -> tuple[int, int | str]:
+def _described(result: Fenced | Conflict | Gone | Refused | JournalCorrupt) -> tuple[int, int | str]:
     match result:
-        case Appended(position=position):
-            return _APPENDED, position
         case Fenced(epoch=epoch):
             return _FENCED, epoch
         case Conflict(sequence=sequence):
@@ -111,17 +105,15 @@ def _described(result: AppendResult) -> tuple[int, int | str]:
             return _CORRUPT, str(result)
 
 
-def open_answer(answer: Answer) -> list[AppendResult]:
+def results_of(answer: Receipt) -> list[AppendResult]:
     """The results of a batch. Raises the ``JournalError`` that it failed with."""
-    if answer.positions is not None:
-        return [Appended(position) for position in answer.positions]
     error = error_of(answer)
     if error is not None:
         raise error
-    return [_result(kind, what) for kind, what in answer.results or ()]
+    return [each if isinstance(each, Appended) else _result(*each) for each in answer.results]
 
 
-def error_of(answer: Answer) -> JournalError | None:
+def error_of(answer: Receipt) -> JournalError | None:
     """Returns the error of the batch as a whole, if it has failed."""
     if answer.error is None:
         return None
@@ -132,8 +124,6 @@ def error_of(answer: Answer) -> JournalError | None:
 def _result(kind: int, what: int | str) -> AppendResult:
     if isinstance(what, str):
         return Refused(what) if kind == _REFUSED else JournalCorrupt(what)
-    if kind == _APPENDED:
-        return Appended(what)
     if kind == _GONE:
         return Gone()
     return Fenced(what) if kind == _FENCED else Conflict(what)

@@ -47,23 +47,18 @@ _PLACE = f"""
 _numbers = msgspec.json.Decoder(list[list[int]]).decode
 
 
-class _Lane:
+class _Lane(msgspec.Struct, gc=False):
     """A lane or a reminder in the middle of a batch."""
 
-    __slots__ = ("at_us", "messages", "row", "shard", "stored", "tries")
-
-    def __init__(
-        self, messages: dict[int, int | bytes], shard: int, at_us: int, tries: int, row: int, stored: int
-    ) -> None:
-        self.messages = messages
-        """By number, as far as the batch concerns them: their rows, or the calls of those that are not stored yet."""
-        self.shard = shard
-        self.at_us = at_us
-        self.tries = tries
-        self.row = row
-        """The row in which its time stands; 0: it has to be put into the first one."""
-        self.stored = stored
-        """The number of messages that are left of those in the file."""
+    messages: dict[int, int | bytes]
+    """By number, as far as the batch concerns them: their rows, or the calls of those that are not stored yet."""
+    shard: int
+    at_us: int
+    tries: int
+    row: int
+    """The row in which its time stands; 0: it has to be put into the first one."""
+    stored: int
+    """The number of messages that are left of those in the file."""
 
 
 class Owed:
@@ -133,8 +128,11 @@ class Owed:
             self._refused += (lane.shard, name[1], append.stream, kept, message, refusal, append.time_us)
         return True
 
-    def owe(self, append: Append, position: int) -> None:
-        """Takes the append's reminders, messages and lanes; ``position`` is that of its last record."""
+    def owe(self, append: Append, position: int) -> bool:
+        """Takes the append's reminders, messages and lanes; ``position`` is that of its last record.
+
+        Returns ``Appended.first_in_lanes``.
+        """
         shard, stream, lanes = append.shard, append.stream, self._lanes
         for reminder, at_us, call in append.reminders:
             name = (0, stream, reminder)
@@ -143,7 +141,7 @@ class Owed:
                 self._delete(name, before, next(iter(before.messages)))
             if at_us:
                 lanes[name] = _Lane({at_us: call}, shard, at_us, 0, 0, 0)
-        number = position << NUMBER_BITS
+        number, first_in_lanes = position << NUMBER_BITS, bool(append.sends)
         for target, call in append.sends:
             name = (1, stream, target)
             lane = lanes.get(name)
@@ -151,11 +149,13 @@ class Owed:
                 lanes[name] = _Lane({number: call}, shard, append.time_us, 0, 0, 0)
             else:
                 lane.messages[number] = call
+                first_in_lanes = False
             number += 1
         for target, at_us, tries in append.lanes:
             lane = lanes.get((1, stream, target))
             if lane is not None:
                 lane.at_us, lane.tries, lane.row = at_us, tries, 0
+        return first_in_lanes
 
     def _delete(self, name: _Name, lane: _Lane, number: int) -> int | bytes:
         message = lane.messages.pop(number)

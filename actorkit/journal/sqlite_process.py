@@ -28,12 +28,12 @@ from actorkit.journal.sqlite_frames import (
     ANSWER_MAX_BYTES,
     FORMAT,
     HEADER_BYTES,
-    Answer,
     Hello,
+    Receipt,
     error_of,
     frame,
     length_of,
-    open_answer,
+    results_of,
 )
 
 __all__ = ["AppendHelper", "AppendProcess"]
@@ -48,7 +48,7 @@ limit."""
 _MAIN = "import sys; sys.path[:] = sys.argv[2:]; from actorkit.journal.sqlite_process_main import main; main()"
 """It imports from where the process that it serves does, and from nowhere else (as ``-m`` would, from the current
 directory)."""
-_answers = msgspec.msgpack.Decoder(Answer)
+_answers = msgspec.msgpack.Decoder(Receipt)
 _log = structlog.get_logger("actorkit.journal")
 
 
@@ -56,7 +56,7 @@ OnFailure: TypeAlias = Callable[[AppendUncertain | JournalFailed], None]
 """Told, before anybody else, what a batch has failed with, as far as that says something of the file."""
 
 
-Answered: TypeAlias = Callable[[Answer | JournalError], None]
+Answered: TypeAlias = Callable[[Receipt | JournalError], None]
 """Told once what the process has answered, or why it has not."""
 Otherwise: TypeAlias = Callable[[], Coroutine[Any, Any, list[AppendResult]]]
 """Stores a batch in some other way."""
@@ -108,9 +108,9 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._input.set_write_buffer_limits(high=0)
         try:
             async with asyncio.timeout(_START_MAX_S + self._settings.busy_timeout_s):
-                opened: asyncio.Future[Answer] = self._loop.create_future()
+                opened: asyncio.Future[Receipt] = self._loop.create_future()
                 self._send(frame(Hello(os.fsencode(self._file), self._settings, FORMAT)), partial(_tell, opened))
-                open_answer(await opened)
+                results_of(await opened)
         except TimeoutError:
             await self.close()
             raise JournalUnavailable(f"{self._file}: its append process does not start") from None
@@ -136,7 +136,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
             outcome.set_exception(JournalUnavailable(text))
             return outcome
 
-        def answered(answer: Answer | JournalError) -> None:
+        def answered(answer: Receipt | JournalError) -> None:
             if outcome.done():
                 return
             if isinstance(answer, JournalError):
@@ -145,7 +145,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
                 self._leave(otherwise, outcome)
             else:
                 try:
-                    outcome.set_result(open_answer(answer))
+                    outcome.set_result(results_of(answer))
                 except JournalError as error:
                     outcome.set_exception(error)
 
@@ -238,7 +238,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
                 return
             self._answered(answer)
 
-    def _answered(self, answer: Answer) -> None:
+    def _answered(self, answer: Receipt) -> None:
         error = error_of(answer)
         if isinstance(error, AppendUncertain | JournalFailed):
             self._failed(error)
@@ -355,7 +355,7 @@ class AppendHelper:
             self._starting = None
 
 
-def _tell(waiting: asyncio.Future[Answer], answer: Answer | JournalError) -> None:
+def _tell(waiting: asyncio.Future[Receipt], answer: Receipt | JournalError) -> None:
     if waiting.done():
         return
     if isinstance(answer, JournalError):

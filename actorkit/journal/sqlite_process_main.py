@@ -27,12 +27,12 @@ from actorkit.journal.sqlite_errors import no_turn
 from actorkit.journal.sqlite_frames import (
     FORMAT,
     HEADER_BYTES,
-    Answer,
     Hello,
+    Receipt,
     decode_batch,
     frame,
     length_of,
-    results_answer,
+    receipt_of,
 )
 from actorkit.journal.sqlite_lock import FileLock
 
@@ -82,7 +82,7 @@ class _AppendProcess:
         self._connection = WriterConnection(self._file, hello.settings)
         self._appender: Appender
 
-    def open(self) -> Answer:
+    def open(self) -> Receipt:
         if self._format != FORMAT:
             why = "it is of another version of actorkit, which was installed while this one runs: restart"
             return _failed(JournalUnavailable(f"{self._file}: the append process cannot serve it: {why}"))
@@ -96,9 +96,9 @@ class _AppendProcess:
             return _failed(JournalUnavailable(f"{self._file}: the append process cannot open it: {error!r}"))
         self._appender = Appender(shards=shards, settings=self._settings)
         self._connection.on_rollback(self._appender.forget)
-        return Answer(positions=[])
+        return Receipt(results=[])
 
-    def serve(self, batch: bytes, answer: Callable[[Answer], None]) -> None:
+    def serve(self, batch: bytes, answer: Callable[[Receipt], None]) -> None:
         """Answers as soon as the batch is durable, and checkpoints then, if it is time to."""
         try:
             with ExitStack() as turn:
@@ -109,12 +109,12 @@ class _AppendProcess:
             text = no_turn(self._file, self._settings.busy_timeout_s)
             answer(_failed(JournalUnavailable(text)))
 
-    def _append(self, batch: bytes) -> Answer:
+    def _append(self, batch: bytes) -> Receipt:
         appender = self._appender
         try:
             appends = decode_batch(batch)
         except msgspec.MsgspecError:
-            return Answer(unreadable=True)
+            return Receipt(unreadable=True)
         try:
             results = self._connection.transaction(lambda db: appender.append(db, appends), lambda: appender.pages)
         except ActorkitError as error:
@@ -122,14 +122,14 @@ class _AppendProcess:
         except Exception as error:  # noqa: BLE001 - whoever asked gets what happened
             _log.error("journal.append_raised", file=self._file, error=repr(error), exc_info=error)
             return _failed(AppendUncertain(f"{self._file}: {error!r}: whether the batch is stored is unknown"))
-        return results_answer(results)
+        return receipt_of(results)
 
     def crashed(self, error: Exception) -> None:
         """Something has happened that nobody foresaw: nothing more is written."""
         self._connection.crashed(error)
 
     @property
-    def failure(self) -> Answer | None:
+    def failure(self) -> Receipt | None:
         """Why nothing more is written, once that is so."""
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
@@ -143,9 +143,9 @@ class _AppendProcess:
             _log.warning("journal.close_failed", file=self._file, error=repr(error))
 
 
-def _failed(error: ActorkitError) -> Answer:
+def _failed(error: ActorkitError) -> Receipt:
     text = str(error).encode(errors="backslashreplace").decode()
-    return Answer(error=(type(error).__name__, text))
+    return Receipt(error=(type(error).__name__, text))
 
 
 def _read(source: BinaryIO) -> bytes | None:
@@ -170,7 +170,7 @@ def main() -> None:
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     logs.configure()
 
-    def answer(what: Answer) -> None:
+    def answer(what: Receipt) -> None:
         target.write(frame(what))
         target.flush()
 

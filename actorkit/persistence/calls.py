@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Coroutine, Generator
-from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
@@ -28,13 +27,17 @@ __all__ = ["NOWHERE", "NO_TRACE", "Call", "CallTarget", "Handler", "Kind", "Prog
 R = TypeVar("R")
 
 
-class Kind(Enum):
-    """The kind of a handler: what it may do."""
+# No enums: each call looks at these a dozen times, and in Python 3.11 a member of one costs three function calls.
+Kind: TypeAlias = Literal["command", "query"]
+"""The kind of a handler: a command may emit events, a query only reads."""
+Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
+"""The progress of a call.
 
-    COMMAND = "command"
-    """May emit events."""
-    QUERY = "query"
-    """Only reads."""
+- ``made``: nobody has asked for it yet.
+- ``queued``: not begun, or begun and surely undone: nothing of it exists.
+- ``running``: its handler has run, or another node has it: what it decided may be stored, or is.
+- ``ended``: the caller has its answer.
+"""
 
 
 class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
@@ -45,19 +48,6 @@ class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
     name: str
     invoke: Any
     """The function, or what calls it with bound arguments where some are keyword-only."""
-
-
-class Progress(Enum):
-    """The progress of a call."""
-
-    MADE = "made"
-    """Nobody has asked for it yet."""
-    QUEUED = "queued"
-    """Not begun, or begun and surely undone: nothing of it exists."""
-    RUNNING = "running"
-    """Its handler has run, or another node has it: what it decided may be stored, or is."""
-    ENDED = "ended"
-    """The caller has its answer."""
 
 
 NO_TRACE: Final = Trace()
@@ -137,7 +127,7 @@ class Call(Coroutine[Any, Any, R]):
         self._args = args if handler.signature.arguments_are_values else handler.signature.encode(args)
         self.key = key
         self.deadline_s = deadline_s
-        self.progress = Progress.MADE
+        self.progress: Progress = "made"
         self.attempt = 1
         """Greater than 1 when it may have been executed before: then it is looked up in the journal first."""
         self.trace = NO_TRACE
@@ -172,13 +162,13 @@ class Call(Coroutine[Any, Any, R]):
 
     def close(self) -> None:
         """It will not be awaited (any more); what has begun goes on."""
-        if self.progress is Progress.MADE:
-            self.progress = Progress.ENDED
+        if self.progress == "made":
+            self.progress = "ended"
 
     @property
     def has_been_used(self) -> bool:
         """True if it has been awaited, sent, reminded of, or closed."""
-        return self.progress is not Progress.MADE
+        return self.progress != "made"
 
     def _begun(self) -> Generator[Any, Any, R]:
         """Returns the steps of one await, for a task to drive."""
@@ -191,12 +181,12 @@ class Call(Coroutine[Any, Any, R]):
         return steps
 
     def __del__(self) -> None:
-        if self.progress is Progress.MADE and self.target is not NOWHERE:
+        if self.progress == "made" and self.target is not NOWHERE:
             warnings.warn(f"{self!r} was never awaited", RuntimeWarning, source=self, stacklevel=2)
 
     def __repr__(self) -> str:
         shown = ", ".join(map(repr, self.args))
-        return f"<{self.handler.kind.value} {self.handler.name}({shown}) of {self.pid}>"
+        return f"<{self.handler.kind} {self.handler.name}({shown}) of {self.pid}>"
 
     # ---------------------------------------------------------------------------------------------------- what it asks
 
@@ -226,18 +216,18 @@ class Call(Coroutine[Any, Any, R]):
     @property
     def has_ended(self) -> bool:
         """True if its caller has been answered. One that has gone away still wants it done."""
-        return self.progress is Progress.ENDED or (self.future.done() and not self.future.cancelled())
+        return self.progress == "ended" or (self.future.done() and not self.future.cancelled())
 
     def reply(self, reply: object) -> None:
         """Answers the caller; a caller that has gone, or whose deadline has passed, is not answered."""
-        self.progress = Progress.ENDED
+        self.progress = "ended"
         self.bucket.pop(self, None)
         if not self.future.done():
             self.future.set_result(reply)
 
     def fail(self, error: CallError) -> None:
         """Ends the call with an error, and its deadline with it."""
-        self.progress = Progress.ENDED
+        self.progress = "ended"
         self.bucket.pop(self, None)
         if self.future.done():
             return
@@ -247,17 +237,17 @@ class Call(Coroutine[Any, Any, R]):
 
     def withdraw(self) -> None:
         """It goes on at another node: nobody here waits for it any more."""
-        self.progress = Progress.ENDED
+        self.progress = "ended"
         self.bucket.pop(self, None)
         self.future.cancel()
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:
         """Back to the start, where it is undone. False: its caller has been answered already."""
         if self.has_ended:
-            self.progress = Progress.ENDED
+            self.progress = "ended"
             return False
-        self.progress = Progress.QUEUED
-        if executed_perhaps and self.handler.kind is Kind.COMMAND:
+        self.progress = "queued"
+        if executed_perhaps and self.handler.kind == "command":
             self.attempt += 1
         return True
 
@@ -266,7 +256,7 @@ class Call(Coroutine[Any, Any, R]):
 
     def give_up(self, why: str) -> None:
         """Nobody waits any longer: what can be said honestly depends on how far the call has come."""
-        if self.progress is Progress.QUEUED or self.handler.kind is Kind.QUERY:
+        if self.progress == "queued" or self.handler.kind == "query":
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
         elif not self.future.done():
             self.future.set_exception(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))

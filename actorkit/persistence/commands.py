@@ -66,7 +66,7 @@ class Method(Generic[P, R]):
         entity. ``deadline_s`` is the time in seconds after which the call ends by itself.
         """
         handler = self._handler
-        if idempotency_key is not None and handler.kind is Kind.QUERY:
+        if idempotency_key is not None and handler.kind == "query":
             raise TypeError(f"{handler.signature.where} is a query, which changes nothing: it takes no idempotency key")
         if idempotency_key is not None and not 1 <= len(idempotency_key) <= 256:
             raise ValueError(f"an idempotency key has 1 to 256 characters, this one has {len(idempotency_key)}")
@@ -107,7 +107,7 @@ class Method(Generic[P, R]):
         return self._target.begin(call)
 
     def __repr__(self) -> str:
-        return f"<{self._handler.kind.value} {self._handler.name} of {self._pid}>"
+        return f"<{self._handler.kind} {self._handler.name} of {self._pid}>"
 
 
 class HandlerDeclaration(Generic[A, P, R]):
@@ -115,24 +115,22 @@ class HandlerDeclaration(Generic[A, P, R]):
 
     def __init__(self, kind: Kind, function: Callable[..., Any]) -> None:
         if not inspect.isfunction(function):
-            raise DeclarationError(f"@{kind.value} decorates a plain method, and only once: not {function!r}")
+            raise DeclarationError(f"@{kind} decorates a plain method, and only once: not {function!r}")
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
             raise DeclarationError(
-                f"{function.__qualname__} is a {kind.value} and async, but an entity decides at once and waits for "
+                f"{function.__qualname__} is a {kind} and async, but an entity decides at once and waits for "
                 "nobody: make it a plain def. What is to happen elsewhere it sends, as in "
                 'self.send(self.get(Wallet, "ann").deposit(5)), or is reminded of; what needs the answer of others '
                 "first is for whoever calls it to ask"
             )
-        self.kind = kind
+        self.kind: Kind = kind
         self.function = function
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
 
     def __set_name__(self, owner: type, name: str) -> None:
         if name != self.function.__name__:
-            raise DeclarationError(
-                f"{owner.__name__}.{name} is a {self.kind.value} under another name: define it by its own"
-            )
+            raise DeclarationError(f"{owner.__name__}.{name} is a {self.kind} under another name: define it by its own")
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> HandlerDeclaration[A, P, R]: ...
@@ -152,7 +150,7 @@ def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P
     It is a plain ``def`` and never waits; its reply leaves once its decision is durable. ``raise Rejected`` refuses the
     command and discards what it had decided; a refusal that must record something emits and returns.
     """
-    return HandlerDeclaration(Kind.COMMAND, function)
+    return HandlerDeclaration("command", function)
 
 
 def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]:
@@ -160,7 +158,7 @@ def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, 
 
     It is a plain ``def``. Emitting in it raises. The answer leaves once everything it saw is durable.
     """
-    return HandlerDeclaration(Kind.QUERY, function)
+    return HandlerDeclaration("query", function)
 
 
 class EntityReference:

@@ -18,7 +18,7 @@ from actorkit import logs
 from actorkit.errors import CallError, DeclarationError, HandlerFailed, Overloaded, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, RunNote, Sending, Settlement
-from actorkit.persistence.calls import NOWHERE, Call, Kind
+from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
@@ -114,7 +114,7 @@ class Turn(msgspec.Struct, eq=False):
 
     def emit(self, events: tuple[Event, ...]) -> None:
         """Takes and applies events, as ``PersistentActor.emit`` has it."""
-        if self.over or self.call.handler.kind is not Kind.COMMAND:
+        if self.over or self.call.handler.kind != "command":
             self._check_command("emits events")
         entity = self.entity
         entity_type = entity.entity_type
@@ -194,7 +194,7 @@ class Turn(msgspec.Struct, eq=False):
 
     def _check_command(self, does: str) -> None:
         handler = self.call.handler
-        if handler.kind is not Kind.COMMAND or self.over:
+        if handler.kind != "command" or self.over:
             what = "has ended" if self.over else "is no command"
             raise RuntimeError(f"{handler.signature.where} {what}: only a command, and while it runs, {does}")
 
@@ -203,7 +203,7 @@ class Turn(msgspec.Struct, eq=False):
         self._check_command(does)
         if not isinstance(call, Call):
             raise TypeError(f"expected the call of a command, as in self.get(Wallet, 'ann').deposit(5), not {call!r}")
-        if call.handler.kind is not Kind.COMMAND:
+        if call.handler.kind != "command":
             raise TypeError(f"{call!r} changes nothing, and nobody would get its answer: send commands only")
         if call.key is not None or call.deadline_s is not None:
             raise ValueError(f"{call!r} acts once and is delivered for certain: it takes no key and no deadline")
@@ -239,7 +239,7 @@ class Turn(msgspec.Struct, eq=False):
             if self.ending is None:
                 # Its caller gets what it would get at another node, or if the command came again.
                 encoding = call.handler.signature.reply
-                keep = encoding.store if call.handler.kind is Kind.COMMAND else encoding.keep
+                keep = encoding.store if call.handler.kind == "command" else encoding.keep
                 self.encoded, self.reply = keep(reply, "its reply")
         except (Rejected, Overloaded) as refusal:
             # Where it was raised is nobody's business, and would keep all that the handler had at hand.

@@ -42,7 +42,7 @@ from actorkit.journal.protocols import (
     Reminder,
     Sending,
 )
-from actorkit.persistence.calls import Call, Kind, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import Turn, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
@@ -172,14 +172,14 @@ class Entity:
 
     def handle(self, call: Call[Any]) -> bool:
         """Handles a call now. False: the next ones have to wait, until ``go_on`` is called."""
-        if call.progress is not Progress.QUEUED:
+        if call.progress != "queued":
             # It has been ended, as surely not executed, while it waited.
             return True
         services, answers = self.services, self.answers
         if answers is not None and len(answers) >= services.settings.calls_max:
             call.fail(Overloaded(f"what waits for commits of {self.pid}", limit=len(answers)))
             return True
-        if call.handler.kind is Kind.COMMAND:
+        if call.handler.kind == "command":
             if not services.writer.has_room:
                 # Found out before anything is done, so that being overloaded costs nothing.
                 call.fail(Overloaded("the queue of the journal's writer", limit=services.writer.queued))
@@ -192,11 +192,12 @@ class Entity:
 
     def now_us(self) -> int:
         """The entity's time: never less than that of its last event."""
-        return max(self.services.clock.wall_us(), self.time_us)
+        wall_us = self.services.clock.wall_us()
+        return max(self.time_us, wall_us)
 
     def decide(self, call: Call[Any]) -> bool:
         """Handles a call that is surely no repetition. False: this activation has ended."""
-        call.progress = Progress.RUNNING
+        call.progress = "running"
         if call.handler is DELIVERY:
             return self._receive(call)
         return self._take_turn(Turn(self, call, self.now_us()), call, None)
@@ -211,7 +212,7 @@ class Entity:
                 turn = Turn(self, message.call, max(self.now_us(), due_us), settles)
                 if not self._take_turn(turn, delivery, None if message.is_last else _nobody):
                     return False
-                if delivery.progress is Progress.ENDED:
+                if delivery.progress == "ended":
                     # This one cannot be handled now, and those behind it wait for it.
                     return True
         except Unavailable as error:
@@ -245,7 +246,7 @@ class Entity:
         """The handler has ended: its answer goes to the gate, what it has decided to the journal."""
         ending, epoch, counters = turn.ending, self.shard.epoch, self.services.counters
         if ending is None:
-            if turn.call.handler.kind is Kind.COMMAND:
+            if turn.call.handler.kind == "command":
                 counters.commands += 1
             else:
                 counters.queries += 1
@@ -258,7 +259,8 @@ class Entity:
             append = self._append(turn, epoch)
             # A message that is refused has been handled all the same.
             told = ending if turn.settles is None else None
-            answer = Answer(caller, turn.reply, told, epoch, self.sequence, append, append is None, then=then)
+            answer = Answer(caller, turn.reply, told, epoch, self.sequence, append, append is None)
+            answer.then = then
             if append is not None and append.events:
                 self._note_state(answer, append)
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
@@ -269,7 +271,7 @@ class Entity:
             self._hold(answer)
             self.end(doubt=False)
         elif append is None:
-            caller.progress = Progress.QUEUED
+            caller.progress = "queued"
             answer.size_bytes = len(turn.encoded)
             self.answer_from_memory(answer)
         else:
@@ -285,7 +287,7 @@ class Entity:
         elif not turn.events:
             caller.fail(ending)
             return
-        caller.progress = Progress.QUEUED
+        caller.progress = "queued"
         self._hold(Answer(caller, None, ending, self.shard.epoch, self.sequence, durable=True))
         self.end(doubt=False)
 
@@ -354,7 +356,7 @@ class Entity:
             answer.views = [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]
         size_bytes = self.size_bytes
         for event in append.events:
-            size_bytes += len(event[2])
+            size_bytes += len(event.payload)
         if self.sequence >= self.snapshot_at:
             answer.snapshot = self.services.snapshots.make(
                 self.entity_type, self.stream, self.sequence, self.time_us, append_digest(append), self.state
@@ -405,7 +407,7 @@ class Entity:
             append = answer.append
             assert append is not None
             if append.sends or append.reminders or append.run is not None:
-                self.services.decided(append)
+                self.services.decided(append, result)
             if append.forms:
                 self.services.forms.are_stored(append)
             if not self.ended:
@@ -576,7 +578,7 @@ class Entity:
             calls = self.predecessor.take_back()
             self.predecessor = None
         handled = dict.fromkeys(answer.call for answer in self.answers or () if not answer.only_waits)
-        calls += [call for call in handled if call.queue_again(executed_perhaps=call.progress is Progress.RUNNING)]
+        calls += [call for call in handled if call.queue_again(executed_perhaps=call.progress == "running")]
         calls += [call for call in self.waiting or () if call.queue_again()]
         self.answers = self.waiting = None
         return calls

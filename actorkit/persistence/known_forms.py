@@ -102,7 +102,7 @@ class KnownForms:
         if unstored is None or not events:
             return ()
         names = {event.type for event in events}
-        return tuple(form for name, form in unstored.items() if name in names or form.version == _SENT)
+        return tuple([form for name, form in unstored.items() if name in names or form.version == _SENT])
 
     def are_stored(self, append: Append) -> None:
         """The append is stored, and its forms with it."""

@@ -27,6 +27,7 @@ NO_DEFAULT: Final = object()
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
 """Whatever equals a value of these may as well be it: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
+_OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = (
     msgspec.inspect.IntType,
@@ -169,7 +170,7 @@ def canonical(value: Any) -> Any:
     that a later release, which has more of them, gives the same.
     """
     cls: Any = value.__class__
-    if cls in (str, int, bool, bytes, type(None)):
+    if cls in _OWN_CANONICAL:
         return value
     if cls is float:
         return int(value) if value.is_integer() and abs(value) < _INT_MAX else value

@@ -8,11 +8,13 @@ delivered. What one entity sends to another forms a *lane*, whose first messages
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
 
 from actorkit.errors import Unavailable
 from actorkit.journal.protocols import Settlement
-from actorkit.persistence.calls import NOWHERE, Call, Handler, Kind, Progress
+from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.persistence.signatures import Signature
@@ -28,11 +30,11 @@ class _Delivery:
         """``calls`` are numbered as the journal has them, each a ``StoredCall``."""
 
 
-DELIVERY: Final = Handler(Kind.COMMAND, Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
+DELIVERY: Final = Handler("command", Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
 """The handler that every entity has, under the empty name."""
 
 
-class Delivered(NamedTuple):
+class Delivered(msgspec.Struct, frozen=True):
     """One message, as it is to be handled."""
 
     call: Call[Any]
@@ -49,7 +51,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         try:
             stored = decode_stored_call(data)
             handler = entity_type.handlers.get(stored.handler)
-            if handler is None or handler.kind is not Kind.COMMAND:
+            if handler is None or handler.kind != "command":
                 raise TypeError("it has no such command (any more)")
             args = handler.signature.decode_sent(stored.arguments, stored.digest)
         except Exception as error:
@@ -58,7 +60,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
             # Not ``HandlerFailed``: the next release may be here at any moment, and is not to wait for an hour.
             raise Unavailable(str(delivery.pid), why) from error
         call: Call[Any] = Call(NOWHERE, delivery.pid, handler, args)
-        call.progress = Progress.RUNNING
+        call.progress = "running"
         call.command_id = f"{sender}:{number:x}" if reminder is None else f"{sender}:{reminder}:{number:x}"
         call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent)
         yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0])

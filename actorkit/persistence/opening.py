@@ -32,7 +32,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.journal.protocols import StreamStart
-from actorkit.persistence.calls import Call, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import without_frames
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.gate import Answer, settle
@@ -188,7 +188,7 @@ class Openings:
                 continue
             if answer.durable and answer.append is not None:
                 entity.let_out(answer)
-            elif answer.call.progress is Progress.RUNNING:
+            elif answer.call.progress == "running":
                 answer.call.fail(OutcomeUnknown(pid, f"it was not acknowledged; afterwards, {broken}"))
             else:
                 answer.call.fail(broken)

@@ -14,7 +14,6 @@ from typing import (
     Any,
     Final,
     Generic,
-    NamedTuple,
     Protocol,
     TypeVar,
     Union,
@@ -43,7 +42,7 @@ _VERSION_MAX: Final = 0xFFFF
 """A stamp has two bytes for it."""
 
 
-class Shown(NamedTuple):
+class Shown(msgspec.Struct, frozen=True):
     """What an entity publishes."""
 
     value: Any

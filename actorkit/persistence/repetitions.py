@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from actorkit.errors import CallError, IdempotencyKeyReused, JournalError, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.persistence.calls import Call, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.gate import Answer
 from actorkit.persistence.messages import DELIVERY, settlements_of
 from actorkit.persistence.records import decode_metadata, decode_outcome
@@ -299,7 +299,7 @@ class Repetitions:
     def _repeat(self, call: Call[Any], stored: bytes) -> None:
         """Answers as the first time."""
         self._services.counters.deduplicated += 1
-        call.progress = Progress.RUNNING
+        call.progress = "running"
         entity = self._entity
         outcome = decode_outcome(stored)
         reply = None

@@ -9,7 +9,7 @@ import msgspec
 
 from actorkit.clock import Clock, Randomness
 from actorkit.errors import JournalFailed
-from actorkit.journal.protocols import Append, Store
+from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.known_forms import KnownForms
@@ -115,7 +115,7 @@ class EntityServices(msgspec.Struct, kw_only=True):
     snapshots: SnapshotWriter
     publish: Callable[[int, str, str, str, int, Any], None]
     """(shard, entity type, name of the published method, entity id, sequence, value or ``None``)"""
-    decided: Callable[[Append], None]
+    decided: Callable[[Append, Appended], None]
     """An append with messages, reminders or a note of a run is stored."""
     check_lane: Callable[[int, str, str], None]
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""

@@ -73,8 +73,11 @@ class Signature:
         self._plain = frozenset[Any]() if self.keyword_only else plain_fields(info)
         """The classes of arguments, all together, that need no closer look and no copy."""
         self._names = [name for name, _ in fields_of(self._struct)]
+        self._in_order = msgspec.defstruct(self.name, self._names, gc=False)
+        """Gives bound arguments their names."""
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
-        self._canonical_defaults = tuple(map(canonical, self._defaults))
+        self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
+        """The parameters in the order of a digest, each with its place and its default."""
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
         """True if calls may mean the same to a release that does not know all of their parts."""
 
@@ -123,7 +126,7 @@ class Signature:
         anybody else builds on it.
         """
         if not kwargs:
-            filled = args + self._defaults[len(args) :]
+            filled = args if len(args) == len(self._names) else args + self._defaults[len(args) :]
             if tuple(map(type, filled)) in self._plain and surely_kept(filled):
                 return filled
         if len(args) > self.positional:
@@ -149,7 +152,7 @@ class Signature:
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         """The arguments as they are stored and travel: each of them, since another release may have other defaults."""
-        return self._arguments.encode(dict(zip(self._names, bound, strict=True)))
+        return self._arguments.encode(self._in_order(*bound))
 
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
         """Raises ``TypeError`` where the bytes do not fit the signature."""
@@ -200,18 +203,20 @@ class Signature:
 
     def digest(self, bound: tuple[Any, ...]) -> bytes:
         """Tells calls that mean something else apart, and those of another handler."""
-        named = zip(self._names, map(canonical, bound), self._canonical_defaults, strict=True)
-        values = [self.name, *sorted((name, value) for name, value, default in named if value != default)]
+        values: list[Any] = [self.name]
+        for name, place, default in self._by_name:
+            if (value := canonical(bound[place])) != default:
+                values.append((name, value))
         return blake2b(_encode(values), digest_size=16).digest()
 
     def taking_bound(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """The handler's function, callable with an instance and arguments as ``bind`` gives them."""
+        """The handler's function, callable with its instance, if it has one, and arguments as ``bind`` gives them."""
         if not self.keyword_only:
             return function
 
-        def invoke(instance: Any, *bound: Any) -> Any:
-            keywords = dict(zip(self.keyword_only, bound[self.positional :], strict=True))
-            return function(instance, *bound[: self.positional], **keywords)
+        def invoke(*given: Any) -> Any:
+            named = len(self.keyword_only)
+            return function(*given[:-named], **dict(zip(self.keyword_only, given[-named:], strict=True)))
 
         return invoke
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Version
-from actorkit.readmodel.messages import State
+from actorkit.readmodel.messages import DocumentVersion
 from actorkit.readmodel.stamp import STAMP_BYTES
 
 __all__ = ["Catalog"]
@@ -29,7 +29,7 @@ class _Claim(NamedTuple):
     heard_s: float
 
 
-class _Shard:
+class _Replica:
     __slots__ = ("claim", "document", "entries", "fresh_s")
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class Catalog:
     def __init__(self, shards: int, *, owned_since: Callable[[int], int], views: int = 0) -> None:
         """``owned_since(shard)``: the epoch under which this node has taken it over, if it surely owns it; else 0.
         ``views``: the digest of what this node publishes."""
-        self._shards = [_Shard() for _ in range(shards)]
+        self._shards = [_Replica() for _ in range(shards)]
         self.owned_since = owned_since
         self._views = views
         self.size_bytes = 0
@@ -110,7 +110,7 @@ class Catalog:
         document.changed(key)
         return True
 
-    def _keep(self, shard: _Shard, key: str, data: bytes) -> bool:
+    def _keep(self, shard: _Replica, key: str, data: bytes) -> bool:
         known = shard.entries.get(key)
         if known is None:
             self.size_bytes += len(key) + len(data)
@@ -156,14 +156,14 @@ class Catalog:
             shard.claim = None
         return {key: data for key, data in values.items() if self._keep(shard, key, data)}
 
-    def _drop(self, shard: _Shard) -> None:
+    def _drop(self, shard: _Replica) -> None:
         shard.document = shard.claim = None
         # What comes instead may show less than this one did.
         shard.fresh_s = float("-inf")
 
     # ------------------------------------------------------------------------------------------------------- freshness
 
-    def heard(self, state: State, asked_s: float, now_s: float, patience_s: float) -> bool:
+    def heard(self, state: DocumentVersion, asked_s: float, now_s: float, patience_s: float) -> bool:
         """Takes what somebody has, who knew when it was asked how old that was.
 
         Returns whether it has been missing here for so long that it has to be asked for.
@@ -189,14 +189,14 @@ class Catalog:
         """The greatest age of all shards."""
         return max(self.age_s(shard, now_s) for shard in range(self.shards))
 
-    def states(self, now_s: float, first: int, end: int) -> tuple[State, ...]:
+    def states(self, now_s: float, first: int, end: int) -> tuple[DocumentVersion, ...]:
         """What is here of a range of shards, in their order."""
-        states: list[State] = []
+        states: list[DocumentVersion] = []
         for shard in range(first, end):
             version = self.version(shard)
             if version != NOTHING:
                 age_s = self.age_s(shard, now_s)
                 # Rounded up: nothing is said to be newer than it is.
                 age_ms = 0 if age_s == 0.0 else -1 if age_s == float("inf") else int(age_s * 1000) + 1
-                states.append(State(shard, *version, age_ms))
+                states.append(DocumentVersion(shard, *version, age_ms))
         return tuple(states)

@@ -11,7 +11,7 @@ import msgspec
 
 from actorkit.readmodel.documents import Version
 
-__all__ = ["Ask", "Digest", "Message", "State", "Updates", "Want"]
+__all__ = ["Ask", "Digest", "DocumentVersion", "Message", "Updates", "Want"]
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
@@ -22,7 +22,7 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
     """By the sender's clock: the answer gives it back."""
 
 
-class State(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The newest document of a shard, as far as the sender knows it."""
 
     shard: int
@@ -43,7 +43,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest
 
     generation: int
     asked_s: float
-    states: tuple[State, ...]
+    states: tuple[DocumentVersion, ...]
     more: bool
     """Another part follows."""
 

@@ -40,12 +40,12 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.wire.codec import Codec
 from actorkit.wire.frames import FrameKind, Opener, Sealer, batch_body, handshake_frame, open_handshake
 
-__all__ = ["Association", "State"]
+__all__ = ["Association", "AssociationState"]
 
 Body = bytes | memoryview
 
 
-class State(Enum):
+class AssociationState(Enum):
     """How far a connection has come."""
 
     GREETING = "greeting"
@@ -59,7 +59,7 @@ class State(Enum):
 
 
 _BATCH = FrameKind.BATCH
-_OPEN = State.OPEN
+_OPEN = AssociationState.OPEN
 
 
 class Association:
@@ -67,7 +67,7 @@ class Association:
 
     def __init__(self, local: Local, codec: Codec, settings: RemotingSettings, now_s: float, nonce: bytes) -> None:
         """``nonce`` is 32 unpredictable bytes of which nobody has heard before."""
-        self.state = State.LISTENING
+        self.state = AssociationState.LISTENING
         self.why = ""
         """Once it has ended: why."""
         self.reason = ""
@@ -110,14 +110,14 @@ class Association:
             last_session=last_session,
         )
         self._hello = encode(hello)
-        self.state = State.GREETING
+        self.state = AssociationState.GREETING
         self.outgoing.append(handshake_frame(FrameKind.HELLO, self._hello))
 
     # --------------------------------------------------------------------------------------------------------- frames
 
     def receive(self, now_s: float, frame: bytes) -> Sequence[msgspec.Struct]:
         """What a frame brings: messages, once the connection is open. A bad frame ends the connection."""
-        if self.state is State.ENDED:
+        if self.state is AssociationState.ENDED:
             return ()
         try:
             kind, body = open_handshake(frame) if self._opener is None else self._opener.open(frame)
@@ -137,7 +137,7 @@ class Association:
     def seal_batch(self, now_s: float, payloads: Sequence[bytes]) -> bytes:
         """A frame with these encoded messages; it must be sent next."""
         assert self._sealer is not None
-        assert self.state is State.OPEN
+        assert self.state is AssociationState.OPEN
         self._said_s = now_s
         return self._sealer.seal(FrameKind.BATCH, batch_body(payloads))
 
@@ -168,14 +168,14 @@ class Association:
             raise FrameError(_one_has_no_secret(ours=bool(local.secret)))
         self.peer = Peer(NodeId(challenge.name, challenge.incarnation), challenge.address, challenge.version)
         self._secrets = Secrets(local.secret, self._hello, bytes(body))
-        self.state = State.MEETING
+        self.state = AssociationState.MEETING
         return ()
 
     def prove(self) -> None:
         """In ``MEETING``: goes on with the one who is there."""
-        assert self.state is State.MEETING
+        assert self.state is AssociationState.MEETING
         assert self._secrets is not None
-        self.state = State.PROVING
+        self.state = AssociationState.PROVING
         self._say(FrameKind.PROOF, encode(Proof(self._secrets.proof_of("initiator"))))
 
     def _on_accepted(self, body: Body) -> Sequence[msgspec.Struct]:
@@ -218,21 +218,21 @@ class Association:
             self._secrets = Secrets(local.secret, bytes(body), said)
             self.peer = Peer(node, hello.address, version)
             self.incoming = Incoming(node, hello.attempt, hello.last_session)
-            self.state = State.CHALLENGING
+            self.state = AssociationState.CHALLENGING
             self._say(FrameKind.CHALLENGE, said)
         return ()
 
     def _on_proof(self, body: Body) -> Sequence[msgspec.Struct]:
         assert self._secrets is not None
         if self._secrets.proves("initiator", decode(Proof, body).proof):
-            self.state = State.JUDGING
+            self.state = AssociationState.JUDGING
         else:
             self.refuse(Reason.SECRET, "the proof does not fit this cluster's secret")
         return ()
 
     def accept(self) -> None:
         """In ``JUDGING``: lets the peer in."""
-        assert self.state is State.JUDGING
+        assert self.state is AssociationState.JUDGING
         assert self._secrets is not None
         self._say(FrameKind.ACCEPTED, encode(Accepted(self._secrets.proof_of("acceptor"))))
         self._open(ours="acceptor", theirs="initiator")
@@ -253,14 +253,14 @@ class Association:
         self._opener = Opener(peer.version, secrets.key_of(theirs), self._settings.wire)
         self.session = secrets.session
         self._said_s = self._heard_s
-        self.state = State.OPEN
+        self.state = AssociationState.OPEN
 
     def _say(self, kind: FrameKind, body: bytes) -> None:
         self.outgoing.append(handshake_frame(kind, body))
 
     def bid_farewell(self) -> None:
         """Tells the peer that this node stops, and ends."""
-        if self.state is State.OPEN:
+        if self.state is AssociationState.OPEN:
             assert self._sealer is not None
             self.says_why = True
             self.outgoing.append(self._sealer.seal(FrameKind.FAREWELL))
@@ -268,16 +268,16 @@ class Association:
 
     def end(self, why: str) -> None:
         """It is over, whatever was going on. The first reason stays."""
-        if self.state is not State.ENDED:
-            self.state = State.ENDED
+        if self.state is not AssociationState.ENDED:
+            self.state = AssociationState.ENDED
             self.why = why
 
     def tick(self, now_s: float) -> None:
         """Does what is due: a heartbeat, or the end of one that is silent for too long."""
         settings = self._settings
-        if self.state is State.ENDED:
+        if self.state is AssociationState.ENDED:
             return
-        if self.state is not State.OPEN:
+        if self.state is not AssociationState.OPEN:
             if now_s >= self._began_s + settings.handshake_timeout_s:
                 self.end(f"the handshake took more than {settings.handshake_timeout_s:g} s ({self.state.value})")
             return
@@ -292,20 +292,20 @@ class Association:
     def next_tick_s(self) -> float:
         """When ``tick`` has something to do next, unless anything happens before."""
         settings = self._settings
-        if self.state is not State.OPEN:
+        if self.state is not AssociationState.OPEN:
             return self._began_s + settings.handshake_timeout_s
         return min(self._heard_s + settings.idle_timeout_s, self._said_s + settings.heartbeat_s)
 
-    _TRANSITIONS: ClassVar[dict[tuple[State, FrameKind], _Handler]] = {
-        (State.GREETING, FrameKind.CHALLENGE): _on_challenge,
-        (State.GREETING, FrameKind.REFUSAL): _on_refusal,
-        (State.PROVING, FrameKind.ACCEPTED): _on_accepted,
-        (State.PROVING, FrameKind.REFUSAL): _on_refusal,
-        (State.LISTENING, FrameKind.HELLO): _on_hello,
-        (State.CHALLENGING, FrameKind.PROOF): _on_proof,
-        (State.OPEN, FrameKind.BATCH): _on_batch,
-        (State.OPEN, FrameKind.HEARTBEAT): _on_heartbeat,
-        (State.OPEN, FrameKind.FAREWELL): _on_farewell,
+    _TRANSITIONS: ClassVar[dict[tuple[AssociationState, FrameKind], _Handler]] = {
+        (AssociationState.GREETING, FrameKind.CHALLENGE): _on_challenge,
+        (AssociationState.GREETING, FrameKind.REFUSAL): _on_refusal,
+        (AssociationState.PROVING, FrameKind.ACCEPTED): _on_accepted,
+        (AssociationState.PROVING, FrameKind.REFUSAL): _on_refusal,
+        (AssociationState.LISTENING, FrameKind.HELLO): _on_hello,
+        (AssociationState.CHALLENGING, FrameKind.PROOF): _on_proof,
+        (AssociationState.OPEN, FrameKind.BATCH): _on_batch,
+        (AssociationState.OPEN, FrameKind.HEARTBEAT): _on_heartbeat,
+        (AssociationState.OPEN, FrameKind.FAREWELL): _on_farewell,
     }
     """Which frame may come in which state, and what it does."""
 

@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 from actorkit.errors import WireError
-from actorkit.remoting.association import Association, State
+from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.counters import RemotingCounters
 from actorkit.remoting.transport import Link
 
@@ -87,7 +87,7 @@ class Connection:
             counters.messages_received += len(messages)
             self.prompt = len(messages) == 1
             self._owner.arrived(self, messages)
-        if association.state is not State.OPEN or self.opened_at_s is None or association.refused:
+        if association.state is not AssociationState.OPEN or self.opened_at_s is None or association.refused:
             self.settle()
 
     def settle(self) -> None:
@@ -96,19 +96,19 @@ class Connection:
         if association.refused:
             refused, association.refused = association.refused, []
             owner.dropped(self, refused)
-        if association.state is State.MEETING and not self._met:
+        if association.state is AssociationState.MEETING and not self._met:
             self._met = True
             owner.met(self)
-        if association.state is State.JUDGING and not self._judged:
+        if association.state is AssociationState.JUDGING and not self._judged:
             self._judged = True
             owner.judge(self)
         self._send_outgoing()
-        if association.state is State.OPEN and self.opened_at_s is None:
+        if association.state is AssociationState.OPEN and self.opened_at_s is None:
             self.opened_at_s = self._loop.time()
             self._schedule()
             self.link.trust()
             owner.opened(self)
-        elif association.state is State.ENDED:
+        elif association.state is AssociationState.ENDED:
             self.finish()
 
     def _send_outgoing(self) -> None:

@@ -18,7 +18,7 @@ from actorkit.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
 from actorkit.remoting.admission import Admission
 from actorkit.remoting.arbitration import Existing, admits
-from actorkit.remoting.association import Association, State
+from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.connection import Connection
 from actorkit.remoting.counters import RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
@@ -30,7 +30,7 @@ from actorkit.wire.codec import Codec
 
 __all__ = ["Peering", "Upper"]
 
-_OPEN = State.OPEN
+_OPEN = AssociationState.OPEN
 _BACKOFF = RouteState.BACKOFF
 
 _log = structlog.get_logger("actorkit.remoting")

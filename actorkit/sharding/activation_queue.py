@@ -21,7 +21,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, Progress
+from actorkit.persistence.calls import Call
 
 __all__ = ["ActivationQueue"]
 
@@ -181,4 +181,4 @@ class ActivationQueue:
 
 
 def _living(calls: list[Call[Any]]) -> list[Call[Any]]:
-    return [call for call in calls if call.progress is Progress.QUEUED]
+    return [call for call in calls if call.progress == "queued"]

@@ -3,7 +3,8 @@
 Messages and reminders are rows of the journal, written with the decision that caused them. The node that serves a shard
 delivers what belongs to its streams: it knows when the next of it is due, reads it then in pages, oldest first, and has
 a bounded number of deliveries under way. A row goes with the append that handles it, at whoever receives it, so
-everything here may be lost, late or done twice.
+everything here may be lost, late or done twice. Most messages are never read: where the journal says that nothing waits
+before them, they are delivered as soon as they are stored.
 
 A *lane* is what one entity has sent to another: its messages go in order, and where the first cannot be handled, the
 lane waits, for longer each time. Nobody else does.
@@ -21,6 +22,7 @@ import structlog
 from actorkit.clock import Clock
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
 from actorkit.ids import PersistenceId
+from actorkit.journal.checks import NUMBER_BITS
 from actorkit.journal.protocols import (
     ANY,
     Append,
@@ -57,6 +59,8 @@ _PAGE_BYTES: Final = 1 << 19
 """From this on a page of a lane may not have had room for all of its messages."""
 _LANES_MAX: Final = 1_000
 """Of how many lanes of a shard it is known how many messages they have."""
+_OVERTAKEN_MAX: Final = 100_000
+"""Where a read takes as long as so many deliveries, some may be done twice: the journal then refuses the second."""
 _AWAY_MAX_S: Final = 10.0
 """After this time at most a receiver that was not there is looked for again."""
 _TRIES_OF_UNREADABLE: Final = 6
@@ -79,6 +83,10 @@ class Courier:
         """By shard: before this nothing of it is due. Shards that are not here have not been looked at."""
         self._under_way: dict[Key, int] = {}
         """Deliveries under way, each with the amount that has come for it meanwhile."""
+        self._taken: list[Due] = []
+        """Those of them that begin in the next turn of the loop."""
+        self._overtaken: set[Key] = set()
+        """Those that have begun while a page is read: what it says of them may be out of date."""
         self._calls: dict[Key, Call[Any]] = {}
         """The deliveries that have no answer."""
         self._waiting: dict[int, dict[tuple[str, str], int]] = {}
@@ -122,17 +130,20 @@ class Courier:
         """Others have added to what the shard owes, and it is due."""
         self._due(shard, 0)
 
-    def decided(self, append: Append) -> None:
+    def decided(self, append: Append, result: Appended) -> None:
         """An append is stored with messages, reminders, or the time at which a lane is to be tried again."""
-        due_us, under_way = _NEVER_US, self._under_way
+        due_us, under_way, sender = _NEVER_US, self._under_way, append.stream
         waiting = self._waiting.setdefault(append.shard, {})
-        for sending in append.sends:
-            lane = append.stream, sending.target
+        for number, (target, call) in enumerate(append.sends, result.position << NUMBER_BITS):
+            lane = sender, target
             count = waiting.get(lane, 0)
             if count or len(waiting) < _LANES_MAX:
                 waiting[lane] = count + 1
-            if (key := (*lane, True)) in under_way:
+            if (key := (sender, target, True)) in under_way:
                 under_way[key] += 1
+            elif result.first_in_lanes and len(under_way) < self._settings.deliveries_max // 2:
+                # Half of the room is left for what has to be read, which is older.
+                self._take(Due(append.shard, sender, target, True, append.time_us, 0, ((number, call),)))
             else:
                 due_us = 0
         for reminder in append.reminders:
@@ -143,7 +154,8 @@ class Courier:
         for put_off in append.lanes:
             if put_off.tries:
                 due_us = min(due_us, put_off.at_us)
-        self._due(append.shard, due_us)
+        if due_us < _NEVER_US:
+            self._due(append.shard, due_us)
 
     def check_lane(self, shard: int, sender: str, receiver: str) -> None:
         """Raises ``Overloaded`` where too many messages wait between these streams; the shard is the sender's."""
@@ -199,11 +211,15 @@ class Courier:
                 for shard in shards:
                     # What is decided from now on is noted anew, since the page may not have it.
                     next_us[shard] = _NEVER_US
-                page = await self._journal.read_due(shards, until_us=now_us, limit=room, skip=self._under_way.keys())
+                self._overtaken.clear()
+                page = await self._journal.read_due(shards, until_us=now_us, limit=room, skip=set(self._under_way))
                 for shard in shards:
                     next_us[shard] = min(next_us[shard], page.next_us.get(shard, _NEVER_US))
                 for due in page.items:
-                    self._deliver(due)
+                    if len(self._under_way) >= self._settings.deliveries_max:
+                        next_us[due.shard] = 0
+                    elif (due.stream, due.name, due.lane) not in self._overtaken:
+                        self._take(due)
         except JournalError as error:
             _log.warning("courier.nothing_read", why=str(error))
             next_us.clear()
@@ -218,12 +234,27 @@ class Courier:
 
     # ------------------------------------------------------------------------------------------------------- delivery
 
-    def _deliver(self, due: Due) -> None:
+    def _take(self, due: Due) -> None:
+        """It is under way from now on, and delivered in a turn of its own: its receiver may be the entity that is
+        telling of it."""
         key = due.stream, due.name, due.lane
-        shard = self._region.shard(due.shard)
-        if key in self._under_way or not shard.direct:
+        if key in self._under_way or not self._region.shard(due.shard).direct:
+            self._due(due.shard, 0)
             return
         self._under_way[key] = 0
+        if self._reading and len(self._overtaken) < _OVERTAKEN_MAX:
+            self._overtaken.add(key)
+        if not self._taken:
+            self._loop.call_soon(self._deliver_taken)
+        self._taken.append(due)
+
+    def _deliver_taken(self) -> None:
+        taken, self._taken = self._taken, []
+        if not self._closed:
+            for due in taken:
+                self._deliver(due)
+
+    def _deliver(self, due: Due) -> None:
         target = due.name if due.lane else due.stream
         reminder = None if due.lane else _call_of(due)
         if reminder is not None and reminder.target != due.stream:
@@ -243,7 +274,7 @@ class Courier:
         )
         # What was tried before may still be under way at its receiver.
         call.attempt = 1 + (due.tries > 0)
-        self._calls[key] = call
+        self._calls[due.stream, due.name, due.lane] = call
         self._region.begin(call).add_done_callback(partial(self._answered, due))
 
     def _answered(self, due: Due, future: asyncio.Future[None]) -> None:
@@ -316,7 +347,7 @@ class Courier:
     def _changed(self, due: Due, append: Append, result: AppendResult | JournalError) -> None:
         self._ended(due, result)
         if type(result) is Appended:
-            self.decided(append)
+            self.decided(append, result)
 
     def _ended(self, due: Due, result: AppendResult | JournalError | Overloaded) -> None:
         """The journal knows what has become of this, or could not be told."""
@@ -349,4 +380,7 @@ def _settlement(due: Due) -> Settlement:
 
 def _may_have_more(due: Due) -> bool:
     """True if these may not be all messages of the lane."""
-    return len(due.calls) >= _PAGE_MESSAGES or sum(len(call) for _, call in due.calls) >= _PAGE_BYTES
+    size_bytes = 0
+    for _, call in due.calls:
+        size_bytes += len(call)
+    return len(due.calls) >= _PAGE_MESSAGES or size_bytes >= _PAGE_BYTES

@@ -149,7 +149,7 @@ class Offer(NamedTuple):
 Effect: TypeAlias = Want | Unwant | AskNow | Serve | Drain | Evict | Release | Offer
 
 
-class _Shard:
+class _Holding:
     __slots__ = ("phase", "placed", "shard", "tenure", "until_s")
 
     def __init__(self, shard: int) -> None:
@@ -182,10 +182,10 @@ class Handoffs:
         self._node = node
         self._settings = settings
         self._quiet = quiet
-        self._shards = [_Shard(number) for number in range(shards)]
+        self._shards = [_Holding(number) for number in range(shards)]
         self._leaving: set[int] = set()
         """Owned shards that are to be handed off and whose turn has not come."""
-        self._moving: dict[int, _Shard] = {}
+        self._moving: dict[int, _Holding] = {}
         """Shards that are being handed off: at most ``handoffs_max``."""
         self._look_s = 0.0
         """The time when it is looked again if those that are being drained are quiet."""
@@ -272,7 +272,7 @@ class Handoffs:
 
     # --------------------------------------------------------------------------------------------------- transitions
 
-    def _handle(self, now: float, each: _Shard, input: Input) -> None:
+    def _handle(self, now: float, each: _Holding, input: Input) -> None:
         handler = self.transitions.get((each.phase, input))
         if handler is None:
             raise AssertionError(f"shard {each.shard} was {input.value} while {each.phase.value}")
@@ -284,37 +284,37 @@ class Handoffs:
         for shard in sorted(self._leaving)[: max(room, 0)]:
             self._handle(now, self._shards[shard], Input.ITS_TURN)
 
-    def _nothing(self, now: float, each: _Shard) -> None:
+    def _nothing(self, now: float, each: _Holding) -> None:
         pass
 
-    def _want(self, now: float, each: _Shard) -> None:
+    def _want(self, now: float, each: _Holding) -> None:
         each.phase = Phase.WANTED
         self._moving.pop(each.shard, None)
         self._leaving.discard(each.shard)
         self._effects.append(Want(each.shard))
 
-    def _unwant(self, now: float, each: _Shard) -> None:
+    def _unwant(self, now: float, each: _Holding) -> None:
         self._effects.append(Unwant(each.shard))
         self._is_elsewhere(now, each)
 
-    def _is_elsewhere(self, now: float, each: _Shard) -> None:
+    def _is_elsewhere(self, now: float, each: _Holding) -> None:
         each.phase = Phase.ELSEWHERE
         self._moving.pop(each.shard, None)
         self._leaving.discard(each.shard)
 
-    def _own(self, now: float, each: _Shard) -> None:
+    def _own(self, now: float, each: _Holding) -> None:
         each.phase = Phase.OWNED
         self._effects.append(Serve(each.shard, each.tenure))
         if each.placed != self._node:
             self._leaving.add(each.shard)
 
-    def _will_leave(self, now: float, each: _Shard) -> None:
+    def _will_leave(self, now: float, each: _Holding) -> None:
         self._leaving.add(each.shard)
 
-    def _stays(self, now: float, each: _Shard) -> None:
+    def _stays(self, now: float, each: _Holding) -> None:
         self._leaving.discard(each.shard)
 
-    def _drain(self, now: float, each: _Shard) -> None:
+    def _drain(self, now: float, each: _Holding) -> None:
         self._leaving.discard(each.shard)
         self._moving[each.shard] = each
         if self._quiet(each.shard):
@@ -324,18 +324,18 @@ class Handoffs:
         each.until_s = now + self._settings.handoff_drain_s
         self._effects.append(Drain(each.shard))
 
-    def _release(self, now: float, each: _Shard) -> None:
+    def _release(self, now: float, each: _Holding) -> None:
         each.phase = Phase.RELEASING
         self._effects += [Evict(each.shard), Release(each.shard)]
 
-    def _lose(self, now: float, each: _Shard) -> None:
+    def _lose(self, now: float, each: _Holding) -> None:
         self._effects.append(Evict(each.shard))
         if each.placed == self._node:
             self._want(now, each)
         else:
             self._unwant(now, each)
 
-    def _gave_up(self, now: float, each: _Shard) -> None:
+    def _gave_up(self, now: float, each: _Holding) -> None:
         if each.placed == self._node:
             self._want(now, each)
             return
@@ -343,7 +343,7 @@ class Handoffs:
         each.until_s = now + self._settings.handoff_confirm_s
         self._offer(now, each)
 
-    def _offer(self, now: float, each: _Shard) -> None:
+    def _offer(self, now: float, each: _Holding) -> None:
         """Who should have it may not know that it is free."""
         assert each.placed is not None
         self._effects.append(Offer(each.shard, each.placed))

@@ -19,7 +19,7 @@ from actorkit.clock import Clock
 from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.protocols import InboxStore, Posted, Taken
-from actorkit.persistence.calls import Handler, Kind
+from actorkit.persistence.calls import Handler
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.records import StoredCall, encode_rejection, encode_stored_call
 from actorkit.sharding.courier import Courier
@@ -111,7 +111,7 @@ def message_of(posted: Posted, shard: int, find_handler: Callable[[str, str], Ha
     try:
         PersistenceId.checked(posted.type, posted.id)
         handler = find_handler(posted.type, posted.command)
-        if handler.kind is not Kind.COMMAND:
+        if handler.kind != "command":
             raise TypeError(f"{posted.command!r} changes nothing, and nobody would get its answer")
         signature = handler.signature
         args = signature.from_json(posted.arguments)

@@ -16,7 +16,7 @@ import msgspec
 
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.persistence.calls import Call, Kind, Progress
+from actorkit.persistence.calls import Call
 from actorkit.sharding.messages import (
     Failure,
     RemoteCall,
@@ -31,7 +31,7 @@ __all__ = ["Incoming"]
 
 _SMALL_BYTES: Final = 1_000
 """A reply of this size is always sent: saying that it finds no room would take as much."""
-_FILL: Final = {Kind.QUERY: 0.5, Kind.COMMAND: 4.0}
+_FILL: Final = {"query": 0.5, "command": 4.0}
 """How far larger replies may fill what waits for their node, in times of its bounds. A query's leave room for others;
 one that does not fit is made again when it is wanted. What a command has answered exists only there and in the journal,
 so it waits."""
@@ -94,7 +94,7 @@ class Incoming:
     def disconnected(self, sender: str) -> None:
         """Its calls come again, with another number: those that have not begun must not overtake others then."""
         for call in self._taken.pop(sender, {}).values():
-            if call.progress is Progress.QUEUED:
+            if call.progress == "queued":
                 call.withdraw()
 
     def _ended(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
@@ -135,7 +135,7 @@ class Incoming:
                 # What is always taken, except where nobody waits for it.
                 return None
             full = self._messenger.full(sender, fill)
-            if kind is Kind.QUERY:
+            if kind == "query":
                 return full
             why = f"its reply of {len(reply)} bytes finds no room: {full.what} is at its limit ({full.limit})"
         except WireError as unfit:

@@ -19,7 +19,7 @@ from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed,
 from actorkit.ids import NodeId, PersistenceId, shard_of
 from actorkit.loops import elsewhere, running_loop
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.calls import Call, Handler, Progress
+from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.messages import DELIVERY
@@ -257,7 +257,7 @@ class Region:
             raise elsewhere(f"{call!r}")
         if logs.here.turn is not None:
             raise RuntimeError(f"{call!r} was begun by a handler, which cannot wait for others: self.send(...) it")
-        if call.progress is not Progress.MADE:
+        if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
         within_s = call.deadline_s
         self._has_begun(call, self._deadline_default_s if within_s is None else within_s)
@@ -282,7 +282,7 @@ class Region:
         now_s = call.begun_s = loop.time()
         call.deadline = now_s + within_s
         call.future = loop.create_future()
-        call.progress = Progress.QUEUED
+        call.progress = "queued"
 
     def _deliver(self, call: Call[Any]) -> None:
         """The long way: its entity is not in memory, or its shard not served here."""
@@ -324,7 +324,7 @@ class Region:
 
     def _buffer(self, shard: Shard, call: Call[Any]) -> None:
         waiting = shard.waiting
-        while waiting and waiting[0].progress is not Progress.QUEUED:
+        while waiting and waiting[0].progress != "queued":
             # Those whose deadline has passed only take up room, and pass first.
             waiting.popleft()
         if len(waiting) >= self._settings.buffer_max_calls:
@@ -391,7 +391,7 @@ class Region:
             call = waiting.popleft()
             if self._draining:
                 self._refuse_stopping(call)
-            elif call.progress is Progress.QUEUED:
+            elif call.progress == "queued":
                 self._take(shard, call)
         self.memory.go_on()
 

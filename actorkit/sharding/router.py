@@ -15,7 +15,7 @@ import structlog
 
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, Progress
+from actorkit.persistence.calls import Call
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from actorkit.sharding.messenger import Messenger
 from actorkit.sharding.routing import Deliver, Fail, Routing, Send
@@ -165,7 +165,7 @@ class Router:
         if not self._drives(call):
             failure = Unavailable(str(call.pid), "its workflow is not run here any more")
         elif remaining_s > 0:
-            call.progress = Progress.RUNNING
+            call.progress = "running"
             try:
                 if self._send(effect.node, _message(effect, remaining_s, now_s - call.begun_s)):
                     self.sent += 1
@@ -176,7 +176,7 @@ class Router:
         else:
             failure = Unavailable(str(call.pid), "too little time was left to send it")
         self._routing.answered(effect.node, effect.number)
-        call.progress = Progress.QUEUED
+        call.progress = "queued"
         call.fail(failure)
 
 

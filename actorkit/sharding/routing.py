@@ -109,7 +109,7 @@ class _Lane:
         self.held: list[Call[Any]] = []
 
 
-class _Shard:
+class _Route:
     """The owner of a shard, as far as is known, and the calls that are held back."""
 
     __slots__ = ("held", "here", "lanes", "owner", "refuses", "tenure")
@@ -134,7 +134,7 @@ class Routing:
     def __init__(self, node: str, shards: int, *, settings: ShardingSettings, randomness: Randomness) -> None:
         self._node = node
         self._settings = settings
-        self._shards = [_Shard() for _ in range(shards)]
+        self._shards = [_Route() for _ in range(shards)]
         self._connected: set[str] = set()
         self._has_owners = True
         """False: all that live only ask."""
@@ -308,7 +308,7 @@ class Routing:
 
     # -------------------------------------------------------------------------------------------------------- inside
 
-    def _way(self, shard: _Shard) -> str | None:
+    def _way(self, shard: _Route) -> str | None:
         """Where calls of the shard can go now."""
         if shard.here:
             return self._node
@@ -348,7 +348,7 @@ class Routing:
             self._count -= 1
         return lane
 
-    def _all_go_on(self, shard: _Shard) -> None:
+    def _all_go_on(self, shard: _Route) -> None:
         for lane in list(shard.lanes.values()):
             self._go_on(lane)
 
@@ -378,7 +378,7 @@ class Routing:
         if not lane.held and not lane.out:
             self.lanes.pop(lane.pid, None)
 
-    def _say_why(self, now: float, shard: _Shard) -> None:
+    def _say_why(self, now: float, shard: _Route) -> None:
         """Ends the calls that have no time left for another try: their deadline would not say what is wrong."""
         for lane in shard.lanes.values():
             for call in lane.held:
@@ -401,7 +401,7 @@ class Routing:
         self._effects.append(Fail(call, Overloaded(full, limit=limit)))
         return False
 
-    def _purge(self, shard: _Shard) -> None:
+    def _purge(self, shard: _Route) -> None:
         """Forgets calls that have ended while they were held back."""
         for lane in list(shard.lanes.values()):
             living = [call for call in lane.held if not call.has_ended]

@@ -52,9 +52,10 @@ class ShardingSettings(msgspec.Struct, frozen=True, kw_only=True):
     entities_max_bytes: int = 512 << 20
     """The memory that entities take together, estimated from the size of their states; beyond that, as above."""
 
-    deliveries_max: int = 1_000
+    deliveries_max: int = 4_000
     """Lanes of messages, and reminders, that a node delivers at the same time. More: more a second, and more of the
-    store and of the receivers at once after an outage."""
+    store and of the receivers at once after an outage. While less than half is taken, new messages are delivered
+    without being read."""
 
     delivery_deadline_s: float = 30.0
     """How long a delivery may take before it counts as failed."""

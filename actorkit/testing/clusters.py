@@ -24,6 +24,7 @@ from actorkit.testing.simulation.faults import Fault, FaultPlan, swarm
 from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
+from actorkit.workflow.execution import Follower
 from actorkit.workflow.history import History as RunHistory
 
 __all__ = ["SimulatedClient", "SimulatedCluster", "SimulatedClusters"]
@@ -38,7 +39,7 @@ _SURELY_WITHIN_S = 60.0
 _LINES_KEPT = 60
 
 
-class SimulatedClient:
+class SimulatedClient(Follower):
     """Calls entities as a program on another machine would, and takes down what it hears. Implements ``CallTarget``."""
 
     def __init__(self, client: Client, recorder: Recorder, now_us: Callable[[], int]) -> None:

@@ -72,9 +72,26 @@ class DueSpec(StoreSpec):
         calls = ((2 << 12, b"1"), (2 << 12 | 1, b"2"), (3 << 12, b"3"))
         assert await due(store) == [Due(0, A, B, lane=True, at_us=101, tries=0, calls=calls)]
 
+    async def test_an_append_is_told_whether_anything_waits_before_its_messages(self, store: Store) -> None:
+        """Where nothing does they are delivered at once: said wrongly, they would overtake others."""
+        assert await store.append([sending(0, b"1"), sending(1, b"2")]) == [
+            Appended(1, first_in_lanes=True),
+            Appended(2),
+        ]
+        assert await store.append([owing(sends=(Sending(C, b"3"), Sending(B, b"4")))]) == [Appended(3)]
+        await store.append([owing(lanes=(Lane(C, 1 << 50, 9),))])
+        assert await store.append([sending(2, b"5", to=C)]) == [Appended(4)]
+        handled = [settling(n, Settlement(A, number)) for n, number in enumerate((FIRST, 2 << 12, 3 << 12 | 1))]
+        assert (await store.append([*handled[:2], sending(3, b"6")]))[-1] == Appended(5)
+        await store.append([handled[2], settling(3, Settlement(A, 5 << 12))])
+        assert await store.append([sending(4, b"7")]) == [Appended(6, first_in_lanes=True)]
+
     async def test_messages_without_events_take_a_position_but_no_sequence(self, store: Store) -> None:
         sends = (Sending(B, b"1"), Sending(C, b"2"))
-        assert await store.append([owing(expected=0, sends=sends), some_append(0)]) == [Appended(1), Appended(2)]
+        assert await store.append([owing(expected=0, sends=sends), some_append(0)]) == [
+            Appended(1, first_in_lanes=True),
+            Appended(2),
+        ]
         first, _ = await store.read_log(0, after=0, limit=9)
         assert (first.sequence, first.type, first.payload, first.outcome) == (0, "", b"", None)
         assert [(item.name, item.calls) for item in await due(store)] == [
@@ -100,7 +117,7 @@ class DueSpec(StoreSpec):
     async def test_a_stream_may_send_to_itself(self, store: Store) -> None:
         await store.append([sending(0, b"1", to=A)])
         again = msgspec.structs.replace(sending(1, b"2", to=A), settles=Settlement(A, FIRST))
-        assert await store.append([again]) == [Appended(2)]
+        assert await store.append([again]) == [Appended(2, first_in_lanes=True)]
         assert [item.calls for item in await due(store)] == [((2 << 12, b"2"),)]
 
     async def test_as_many_messages_as_an_append_may_have(self, store: Store) -> None:
@@ -223,7 +240,7 @@ class DueSpec(StoreSpec):
         ]
         assert await store.append(batch) == [Fenced(1), Conflict(0), Fenced(1), Conflict(1)]
         assert await everything(store) == before
-        assert await store.append([whole, removing]) == [Appended(1), Appended(1)]
+        assert await store.append([whole, removing]) == [Appended(1, first_in_lanes=True), Appended(1)]
 
     async def test_a_settlement_is_fenced_by_the_receivers_shard_alone(self, store: Store) -> None:
         await store.append([sending(0, b"1", b"2")])
@@ -234,7 +251,10 @@ class DueSpec(StoreSpec):
 
     async def test_what_is_no_decision_of_the_stream_has_no_expected_sequence(self, store: Store) -> None:
         await store.append([some_append(0, b"1", b"2")])
-        assert await store.append([owing(sends=(Sending(B, b"x"),)), some_append(2)]) == [Appended(3), Appended(4)]
+        assert await store.append([owing(sends=(Sending(B, b"x"),)), some_append(2)]) == [
+            Appended(3, first_in_lanes=True),
+            Appended(4),
+        ]
         assert await store.append([some_append(ANY)]) == [Conflict(3)]
 
     # ------------------------------------------------------------------------------------------------------ reminders
@@ -304,7 +324,7 @@ class DueSpec(StoreSpec):
         calls = ((3 << 12, b"3"), (4 << 12, b"4"))
         assert [(item.at_us, item.tries, item.calls) for item in await due(store)] == [(900, 1, calls)]
         batch = [settling(2, Settlement(A, 4 << 12)), settling(3, Settlement(A, 3 << 12)), sending(4, b"5"), later]
-        assert await store.append(batch) == [Appended(3), Appended(4), Appended(5), Appended(5)]
+        assert await store.append(batch) == [Appended(3), Appended(4), Appended(5, first_in_lanes=True), Appended(5)]
         assert [(item.at_us, item.tries, item.calls) for item in await due(store)] == [(900, 1, ((5 << 12, b"5"),))]
 
     async def test_a_lane_gives_its_first_messages(self, store: Store) -> None:
@@ -442,7 +462,7 @@ class DueSpec(StoreSpec):
         got = await store.append([sending(0, b"1"), bad, some_append(1)])
         assert isinstance(got[1], Refused)
         assert got[1].why
-        assert [got[0], got[2]] == [Appended(1), Appended(2)]
+        assert [got[0], got[2]] == [Appended(1, first_in_lanes=True), Appended(2)]
         assert [item.name for item in await due(store)] == [B]
 
     async def test_calls_that_are_too_large_are_refused(self, store: Store) -> None:

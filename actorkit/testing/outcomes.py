@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Generic, Self, TypeVar, cast
 
 from actorkit.errors import Rejected
-from actorkit.persistence.calls import Call, Kind
+from actorkit.persistence.calls import Call
 from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
@@ -257,7 +257,7 @@ class Expectations(Generic[A, S, E, R]):
             return _refusal(did.rejected)
         if did.error is not None:
             return indented(f"failed: {did.error!r}")
-        emitted = f"emitted:\n{indented(numbered(did.emitted))}\n" if did.call.handler.kind is Kind.COMMAND else ""
+        emitted = f"emitted:\n{indented(numbered(did.emitted))}\n" if did.call.handler.kind == "command" else ""
         return indented(f"{emitted}replied: {shown(did.reply)}")
 
 

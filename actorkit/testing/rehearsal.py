@@ -132,7 +132,7 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
     def emitted(self) -> tuple[Event, ...]:
         """Copies of their own: the state may keep, and later change, what the applied ones hold."""
         decode = self.after.entity_type.codec.decode
-        return () if self.turn.ending else tuple(decode(*event) for event in self.turn.events)
+        return () if self.turn.ending else tuple(decode(e.type, e.version, e.payload) for e in self.turn.events)
 
     @property
     def sent(self) -> tuple[Call[Any], ...]:

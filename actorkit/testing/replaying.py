@@ -31,7 +31,7 @@ from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.execution import Execution, Returned, Step, Unfit, Work
+from actorkit.workflow.execution import Execution, Follower, Returned, Step, Unfit, Work
 from actorkit.workflow.history import Began, History, Told
 from actorkit.workflow.outcomes import CANCELLED, Outcome, decode_outcomes
 from actorkit.workflow.run import Run, digest_of
@@ -130,7 +130,7 @@ def _shown(place: _Place, other: _Place) -> str:
 # ----------------------------------------------------------------------------------------------------------- one replay
 
 
-class _Nobody:
+class _Nobody(Follower):
     """Knows of no other run: a replay begins nothing."""
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> NoReturn:

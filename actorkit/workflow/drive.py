@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
 from hashlib import blake2b
@@ -512,9 +512,9 @@ class Drive:
                 self.start_over()
                 return
             try:
-                async with asyncio.timeout(work.timeout_s):
-                    result = await self._runner.begin_function(step.name, work)
-                    reply, _ = step.reply.store(result, f"the result of {step.name}")
+                function = self._runner.begin_function(step.name, work)
+                result = await (function if work.timeout_s is None else _within(work.timeout_s, function))
+                reply, _ = step.reply.store(result, f"the result of {step.name}")
             except Rejected as refused:
                 refusal = refusal_as_stored(refused)
             except Exception as error:  # noqa: BLE001 - whatever it is, it is tried again
@@ -526,6 +526,10 @@ class Drive:
                     return
                 why = f"{step.name} has failed {tries} times, at last with {type(error).__name__}: {error}"
                 refusal = refusal_as_stored(StepFailed(why[:_TEXT_MAX_CHARS]))
+        # The body has tasks of its own, which are not to run within this one.
+        self._runner.loop.call_soon(self._function_ended, step, reply, refusal)
+
+    def _function_ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
         if not self._closed:
             self.tail.ended(step.key, again=False)
             self._ended(step, reply, refusal)
@@ -557,7 +561,7 @@ class Drive:
                 outcomes=_MANY_OUTCOMES,
                 hint="run.again(...) begins a new one",
             )
-        step = next((step for step in execution.open.values()), None)
+        step = next(iter(execution.open.values()), None)
         more.setdefault("step", "" if step is None else step.label)
         encoded = encode_outcomes(outcomes) if outcomes else b""
         advance = Advance(
@@ -635,6 +639,11 @@ class Drive:
         _log.error("workflow.held", run=self._stream, why=why)
         self._leaving = True
         self._save(phase=Phase.HELD, why=why)
+
+
+async def _within(timeout_s: float, function: Awaitable[object]) -> object:
+    async with asyncio.timeout(timeout_s):
+        return await function
 
 
 def _text_of(error: BaseException) -> str:

@@ -18,6 +18,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.messenger import Messenger, Sender
 from actorkit.sharding.region import Region
+from actorkit.workflow.execution import Follower
 from actorkit.workflow.history import History
 from actorkit.workflow.listening import Listening
 
@@ -44,8 +45,8 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
     refusal: bytes
 
 
-class Ends:
-    """Implements ``Follower`` for the program around the workflows."""
+class Ends(Follower):
+    """Follows runs for the program around the workflows."""
 
     def __init__(
         self,

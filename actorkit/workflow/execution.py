@@ -16,17 +16,18 @@ Pure: it is told the time, and begins nothing itself.
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 
 from actorkit.errors import Rejected, RunCancelled, StepFailed
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, Kind, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.body_loop import BodyLoop, body_loop
 from actorkit.workflow.outcomes import CANCELLED, TIME, Outcome, stored_refusal
@@ -51,14 +52,13 @@ T = TypeVar("T")
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
 
 
-@runtime_checkable
-class Follower(Protocol):
+class Follower(ABC):
     """Where a run can be awaited: outside of entities, and in the body of another run."""
 
-    def follow(self, pid: PersistenceId, *, has_ended: bool) -> Coroutine[Any, Any, tuple[bytes, bytes]]:
+    @abstractmethod
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
         """Waits until the run has ended; its result and its refusal, one of which is empty. ``has_ended`` may be
         wrongly false."""
-        ...
 
 
 class Unfit(Exception):
@@ -146,7 +146,7 @@ class Step(Generic[T]):
 
     @property
     def is_command(self) -> bool:
-        return isinstance(self.work, Call) and self.work.handler.kind is Kind.COMMAND
+        return isinstance(self.work, Call) and self.work.handler.kind == "command"
 
     @property
     def surely_refused(self) -> bool:
@@ -227,7 +227,7 @@ class Again(BaseException):
         self.again = again
 
 
-class Execution:
+class Execution(Follower):
     """One body: begun once, then told one outcome after the other."""
 
     def __init__(self, name: str, now_us: int, ends: Follower) -> None:
@@ -347,13 +347,13 @@ class Execution:
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """An entity is called: the future ends in its reply or its refusal."""
-        if call.progress is not Progress.MADE:
+        if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
         if call.key is not None:
             raise TypeError(f"{call!r} is a step of a workflow, which has a key of its own: give it none")
         signature = call.handler.signature
         step = self.begin_step(f"{call.pid}.{call.handler.name}", signature.digest(call.args), call, signature.reply)
-        call.progress = Progress.QUEUED
+        call.progress = "queued"
         call.future = step.future
         return step.future
 

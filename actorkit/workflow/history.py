@@ -424,15 +424,15 @@ class History(
             if not all(signal.name for signal in state.signals):
                 raise CancelledBefore
             self.emit(Committed())
-        if to.count:
-            # An outcome may be as large as an event, and has a name beside it.
-            *first, last = _pieces_of(to.outcomes)
-            self.emit(*(Told(0, piece) for piece in first), Told(to.count, last))
-        self.emit(*map(Heard, to.heard))
-        said = to.said
-        for parts in _in_pieces(to.parts):
-            self.emit(Published(state.published, parts, said))
-            said = 0
+        # An outcome may be as large as an event, and has a name beside it.
+        for start in range(0, len(to.outcomes), _PIECE_BYTES):
+            end = start + _PIECE_BYTES
+            self.emit(Told(to.count if end >= len(to.outcomes) else 0, to.outcomes[start:end]))
+        for number in to.heard:
+            self.emit(Heard(number))
+        if to.parts:
+            for n, parts in enumerate(_in_pieces(to.parts)):
+                self.emit(Published(state.published, parts, 0 if n else to.said))
         if to.waits != state.waits or to.phase == Phase.WAITING:
             self.emit(Waits(to.waits, to.phase == Phase.WAITING))
         if to.again is not None:
@@ -441,7 +441,8 @@ class History(
             return True
         if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, to.why):
             self.emit(Held(to.why))
-        self.emit(*(NotUndone(step, why) for step, why in to.not_undone))
+        for step, why in to.not_undone:
+            self.emit(NotUndone(step, why))
         phase = to.phase
         if to.result or to.refusal:
             self.emit(Ended(to.result, to.refusal))
@@ -478,17 +479,13 @@ class History(
             raise Rejected(f"it has ended: it is {self.state.phase}")
 
 
-def _pieces_of(outcomes: bytes) -> list[bytes]:
-    return [outcomes[n : n + _PIECE_BYTES] for n in range(0, len(outcomes), _PIECE_BYTES)]
-
-
 def chained(chain: bytes, outcomes: bytes) -> bytes:
     """The digest of all outcomes up to these.
 
     A count would not do: two who run the body may have told it as many, and different ones.
     """
-    for piece in _pieces_of(outcomes):
-        chain = blake2b(chain + piece, digest_size=8).digest()
+    for start in range(0, len(outcomes), _PIECE_BYTES):
+        chain = blake2b(chain + outcomes[start : start + _PIECE_BYTES], digest_size=8).digest()
     return chain
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast, runtime_checkable
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
-from actorkit.persistence.commands import Method
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding, check_size
 from actorkit.workflow.execution import Follower
@@ -20,6 +19,8 @@ __all__ = ["RunReference"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_handlers: Final = entity_type_of(History).handlers
 
 
 @runtime_checkable
@@ -119,9 +120,11 @@ class RunReference(Generic[P, R]):
         return cast("R", self._reply.decode(result))
 
     def _call(self, name: str, *args: object) -> Coroutine[Any, Any, Any]:
-        handler = entity_type_of(History).handlers[name]
-        method: Method[..., Any] = Method(self._target, self._pid, handler, made=self._made)
-        return method(*args)
+        # These arguments are made here, of what has been checked already.
+        call: Call[Any] = Call(self._target, self._pid, _handlers[name], args)
+        if self._made is not None:
+            self._made.append(call)
+        return call
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"

@@ -138,18 +138,22 @@ class Runner:
         """The history of a run has stored something."""
         note, stream = append.run, append.stream
         assert note is not None
+        began: Began | None = None
+        is_signalled = False
         for event in append.events:
             if event.type == Ended.event_name:
-                ending: Ended = _codec.decode(*event)
+                ending: Ended = _codec.decode(event.type, event.version, event.payload)
                 self.ends.ended(stream, ending.result, ending.refusal)
+            elif event.type == Signalled.event_name:
+                is_signalled = True
+            elif event.type == Began.event_name and append.expected == 0:
+                began = _codec.decode(event.type, event.version, event.payload)
         drive = self._drives.get(stream)
         if drive is not None:
-            if any(event.type == Signalled.event_name for event in append.events):
+            if is_signalled:
                 drive.signalled()
         elif note.phase == Phase.RUNNING:
-            first = append.events[0] if append.events else None
-            is_first = first is not None and first.type == Began.event_name and append.expected == 0
-            self.take_up(stream, _codec.decode(*first) if first is not None and is_first else None)
+            self.take_up(stream, began)
 
     def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
         """Goes on with a run, unless it is under way; from ``began`` if nothing else has happened yet."""

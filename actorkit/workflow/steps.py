@@ -41,6 +41,7 @@ class StepFunction(Generic[P, R]):
         self.attempts = attempts
         self.timeout_s = timeout_s
         self.signature = Signature(function.__module__, function, visible_names(function), bound=False)
+        self._invoke = self.signature.taking_bound(function)
         update_wrapper(self, function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -50,16 +51,16 @@ class StepFunction(Generic[P, R]):
         signature = self.signature
         bound = signature.bind(args, kwargs)
         # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
-        encoded = signature.encode(bound)
-        work = FunctionCall(partial(self._begin, encoded), self.attempts, self.timeout_s)
+        kept = bound if signature.arguments_are_values else signature.encode(bound)
+        work = FunctionCall(partial(self._begin, kept), self.attempts, self.timeout_s)
         result: R = await execution.begin_step(self.name, signature.digest(bound), work, signature.reply).future
         return result
 
-    def _begin(self, encoded: bytes) -> Coroutine[Any, Any, R]:
-        bound = self.signature.decode(encoded)
-        positional = self.signature.positional
-        named = dict(zip(self.signature.keyword_only, bound[positional:], strict=True))
-        return self.function(*bound[:positional], **named)
+    def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
+        begun: Coroutine[Any, Any, R] = self._invoke(
+            *(self.signature.decode(kept) if isinstance(kept, bytes) else kept)
+        )
+        return begun
 
 
 @overload

@@ -8,6 +8,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable
 from enum import Enum
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -54,6 +55,7 @@ STATUSES: Final = {"pool-not-found": 404, "reservation-not-found": 404, "invalid
 _DURATION: Final = Histogram(
     "http_request_duration_seconds", "From a request's head to its answer.", ("method", "route", "status")
 )
+_duration_of: Final = lru_cache(maxsize=1_000)(_DURATION.labels)
 _log = structlog.get_logger("capacity_service")
 _is_version: Final = re.compile(r"0|[1-9][0-9]{0,17}").fullmatch
 _is_key: Final = re.compile(r"[ -~]{1,128}").fullmatch
@@ -99,7 +101,7 @@ def application(
             response.force_close()
         route = request.match_info.route.resource
         path = "" if route is None else route.canonical
-        _DURATION.labels(request.method, path, response.status).observe(time.perf_counter() - begun_s)
+        _duration_of(request.method, path, response.status).observe(time.perf_counter() - begun_s)
         return response
 
     app = web.Application(middlewares=[answered], client_max_size=BODY_MAX_BYTES)

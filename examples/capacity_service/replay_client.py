@@ -18,13 +18,13 @@ import aiohttp
 import msgspec
 
 __all__ = [
-    "Answer",
     "AvailabilityAnswer",
     "GaveUp",
     "PoolAnswer",
     "Problem",
     "ReleaseAnswer",
     "ReserveAnswer",
+    "Response",
     "ServiceClient",
     "ShownAnswer",
 ]
@@ -107,7 +107,7 @@ class Problem(msgspec.Struct, frozen=True):
         return self.type.rpartition("/")[2]
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """A final answer, and what it took to get it. The times are seconds since 1970."""
 
     status: int
@@ -171,23 +171,23 @@ class ServiceClient:
         assert self._session is not None
         await self._session.close()
 
-    async def post(self, path: str, body: object, *, key: str) -> Answer:
+    async def post(self, path: str, body: object, *, key: str) -> Response:
         """Sends a write until it has a final answer. Raises ``GaveUp``."""
         headers = {"Content-Type": "application/json", "Idempotency-Key": key}
         return await self._send("POST", path, headers, msgspec.json.encode(body))
 
-    async def get(self, path: str) -> Answer:
+    async def get(self, path: str) -> Response:
         """Asks until there is a final answer. Raises ``GaveUp``."""
         return await self._send("GET", path, {}, None)
 
-    async def ask(self, url: str, path: str, body: object) -> Answer | None:
+    async def ask(self, url: str, path: str, body: object) -> Response | None:
         """Asks one node, and no other, what only reads. ``None``: it cannot be reached. Raises ``GaveUp``."""
         try:
             return await self._send("POST", path, {"Content-Type": "application/json"}, msgspec.json.encode(body), url)
         except _Unreachable:
             return None
 
-    async def ask_once(self, url: str, path: str, body: object) -> Answer | None:
+    async def ask_once(self, url: str, path: str, body: object) -> Response | None:
         """Asks one node, once. ``None``: it gave no answer."""
         started_s = time.perf_counter()
         headers = {"Content-Type": "application/json"}
@@ -195,9 +195,11 @@ class ServiceClient:
             answer = await self._attempt("POST", url + path, headers, msgspec.json.encode(body))
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
-        return Answer(answer.status, answer.body, 1, self._wall(started_s), self._wall())
+        return Response(answer.status, answer.body, 1, self._wall(started_s), self._wall())
 
-    async def _send(self, method: str, path: str, headers: dict[str, str], body: bytes | None, url: str = "") -> Answer:
+    async def _send(
+        self, method: str, path: str, headers: dict[str, str], body: bytes | None, url: str = ""
+    ) -> Response:
         started_s = time.perf_counter()
         attempts, backoff_s = 0, BACKOFF_MIN_S
         while True:
@@ -206,7 +208,7 @@ class ServiceClient:
             try:
                 answer = await self._attempt(method, (url or self._next()) + path, headers, body)
                 if answer.status < HTTPStatus.BAD_REQUEST or not _problem(answer.body).retryable:
-                    return Answer(answer.status, answer.body, attempts, self._wall(started_s), self._wall())
+                    return Response(answer.status, answer.body, attempts, self._wall(started_s), self._wall())
                 failure = f"{answer.status} {_problem(answer.body).name}"
                 wait_s = answer.retry_after_s
             except (aiohttp.ClientError, TimeoutError, OSError) as error:

@@ -15,11 +15,11 @@ import msgspec
 
 from examples.capacity_service.bookings import Command, Outcome, PoolFigures, Recomputation
 from examples.capacity_service.replay_client import (
-    Answer,
     AvailabilityAnswer,
     PoolAnswer,
     ReleaseAnswer,
     ReserveAnswer,
+    Response,
     ServiceClient,
 )
 from examples.capacity_service.replay_reads import AvailabilityBody, Reads
@@ -277,7 +277,7 @@ class Driver:
                 self._reads.note(self._pool_name(command.pool), read.version, read.remaining)
             await self._reads.ask()
 
-    def _count(self, command: Command, answer: Answer, read: _Read, expected: Outcome) -> None:
+    def _count(self, command: Command, answer: Response, read: _Read, expected: Outcome) -> None:
         figures = self.figures
         figures.sent += 1
         figures.accepted += read.accepted is True
@@ -301,7 +301,7 @@ class Driver:
             self._report.write(msgspec.json.encode(line) + b"\n")
 
 
-def _read(command: Command, answer: Answer, full_id: str) -> _Read:
+def _read(command: Command, answer: Response, full_id: str) -> _Read:
     try:
         if answer.ok and command.op == "reserve":
             reserved = msgspec.json.decode(answer.body, type=ReserveAnswer)
@@ -317,5 +317,5 @@ def _read(command: Command, answer: Answer, full_id: str) -> _Read:
     return _Read(False if refused else None, problem.remaining, problem.name, full_id)
 
 
-def _described(answer: Answer) -> str:
+def _described(answer: Response) -> str:
     return f"{answer.status} {answer.body[:200].decode(errors='replace')}"

@@ -19,7 +19,7 @@ from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, Journ
 from actorkit.journal.protocols import Appended, AppendResult, Conflict, Fenced, Gone, Refused
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_frames import Answer, open_answer, results_answer
+from actorkit.journal.sqlite_frames import Receipt, receipt_of, results_of
 from actorkit.testing.journal_spec import JournalSpec, MakeStore, some_append, take_shards
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals")
@@ -265,11 +265,11 @@ results = st.one_of(
 
 @given(st.lists(results))
 def test_results_arrive_as_they_were(sent: list[AppendResult]) -> None:
-    assert open_answer(results_answer(sent)) == sent
+    assert results_of(receipt_of(sent)) == sent
 
 
 def test_a_contradiction_in_the_file_arrives_as_a_value() -> None:
-    (result,) = open_answer(results_answer([JournalCorrupt("pool/a: twice")]))
+    (result,) = results_of(receipt_of([JournalCorrupt("pool/a: twice")]))
     assert isinstance(result, JournalCorrupt)
     assert str(result) == "pool/a: twice"
 
@@ -277,6 +277,6 @@ def test_a_contradiction_in_the_file_arrives_as_a_value() -> None:
 @pytest.mark.parametrize("error", [JournalUnavailable, AppendUncertain, JournalFailed])
 def test_errors_arrive_as_they_were(error: type[JournalError]) -> None:
     with pytest.raises(error, match="why"):
-        open_answer(Answer(error=(error.__name__, "why")))
+        results_of(Receipt(error=(error.__name__, "why")))
     with pytest.raises(AppendUncertain):
-        open_answer(Answer(error=("SomethingNew", "why")))
+        results_of(Receipt(error=("SomethingNew", "why")))

@@ -93,7 +93,8 @@ class Model:
             log.append((*last[:3], append.key))
         self.sequences[append.stream] = sequence
         self.owe(append, len(log))
-        return Appended(len(log))
+        lengths = {len(self.messages[append.stream, target]) for target, _ in append.sends}
+        return Appended(len(log), first_in_lanes=lengths == {1})
 
     def settle(self, append: Append, settles: Settlement) -> bool:
         sender, number, name, refusal = settles

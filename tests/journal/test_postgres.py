@@ -300,8 +300,11 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schema = postgres.new_schema()
+    # The earlier release has today's functions, and so needs their types; it has neither inbox nor runs.
+    tables, inbox, runs, types = STEPS
+    monkeypatch.setattr("actorkit.journal.postgres.STEPS", (tables, types, inbox, runs))
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("actorkit.journal.postgres.STEPS", STEPS[:1])
+        earlier_release.setattr("actorkit.journal.postgres.STEPS", (tables, types))
         running = PostgresJournal(postgres.url, schema=schema)
         await running.open(4)
     await take_shards(running, [0], owner="me")
@@ -313,7 +316,7 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     assert await newer[0].last_posted() == 0
     await newer[0].close()
     assert await running.append([some_append(0)]) == [Appended(1)]
-    monkeypatch.setattr("actorkit.journal.postgres.STEPS", STEPS[:1])
+    monkeypatch.setattr("actorkit.journal.postgres.STEPS", (tables, types))
     for refused in (running.upgrade, lambda: running.open(None)):
         with pytest.raises(ConfigurationError, match="install the newer version"):
             await refused()

@@ -10,7 +10,7 @@ import pytest
 from actorkit.readmodel import documents
 from actorkit.readmodel.anti_entropy import Send
 from actorkit.readmodel.documents import NOTHING, Document, Update
-from actorkit.readmodel.messages import Ask, Digest, State, Updates, Want
+from actorkit.readmodel.messages import Ask, Digest, DocumentVersion, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
 from tests.readmodel.village import GENERATION, Node, Village
@@ -315,7 +315,7 @@ def test_what_was_written_before_the_store_went_back_is_not_listened_to() -> Non
     node, peer = village.nodes
     for message in (
         Ask(GENERATION + 1, 0.0),
-        Digest(GENERATION + 1, 0.0, (State(0, 9, 9, 9, 0),), False),
+        Digest(GENERATION + 1, 0.0, (DocumentVersion(0, 9, 9, 9, 0),), False),
         msgspec.structs.replace(carried(update_of(1, 99)), generation=GENERATION + 1),
         Want(GENERATION + 1, 0, {0: NOTHING}),
     ):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Document, Update
-from actorkit.readmodel.messages import State
+from actorkit.readmodel.messages import DocumentVersion
 from actorkit.readmodel.stamp import stamp_of, stamped
 
 ENTRY = {"pool/free/p": stamped(stamp_of(1, 1), b"\x07")}
@@ -50,7 +50,7 @@ def test_what_is_of_another_version_of_the_program_is_passed_on_by_a_new_owner()
 def test_an_age_holds_once_what_it_was_said_of_has_arrived() -> None:
     catalog = Catalog(1, owned_since=lambda shard: 0)
     update = update_of(6)
-    state = State(0, 6, update.rotation, update.last, 500)
+    state = DocumentVersion(0, 6, update.rotation, update.last, 500)
     assert catalog.heard(state, 10.0, 10.1, 2.0), "nothing is here"
     assert catalog.age_s(0, 12.0) == float("inf")
     catalog.take(update)
@@ -61,7 +61,7 @@ def test_what_is_on_its_way_is_asked_for_only_when_it_is_late() -> None:
     catalog = Catalog(1, owned_since=lambda shard: 0)
     update = update_of(6)
     catalog.take(update)
-    newer = [State(0, 6, update.rotation, update.last + number, 0) for number in (1, 2)]
+    newer = [DocumentVersion(0, 6, update.rotation, update.last + number, 0) for number in (1, 2)]
     assert not catalog.heard(newer[0], 10.0, 10.0, 2.0)
     assert not catalog.heard(newer[1], 11.0, 11.0, 2.0)
     assert catalog.heard(newer[1], 12.0, 12.0, 2.0)

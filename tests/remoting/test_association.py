@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
-from actorkit.remoting.association import Association, State
+from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.handshake import Challenge, Hello, Local, Reason, decode, encode
 from actorkit.testing.simulation import stream
 from actorkit.wire import Codec, FrameKind, Sealer
@@ -50,9 +50,9 @@ class Ends:
 
 def take(association: Association) -> list[bytes]:
     """What it wants to send; it goes on wherever it has to be told to."""
-    if association.state is State.MEETING:
+    if association.state is AssociationState.MEETING:
         association.prove()
-    if association.state is State.JUDGING:
+    if association.state is AssociationState.JUDGING:
         association.accept()
     frames, association.outgoing = association.outgoing, []
     return frames
@@ -77,7 +77,7 @@ def test_two_nodes_of_a_cluster_get_to_know_each_other(secret: bytes) -> None:
     ends = Ends()
     a, b = ends.initiator(local("a", secret=secret)), ends.acceptor(local("b", secret=secret))
     connect(a, b)
-    assert a.state is b.state is State.OPEN
+    assert a.state is b.state is AssociationState.OPEN
     assert a.peer is not None
     assert b.peer is not None
     assert (a.peer.node, a.peer.address) == (NodeId("b", "life-1"), "b:9080")
@@ -101,7 +101,7 @@ def test_who_does_not_belong_is_refused_and_told_why(changes: dict[str, object],
     ends = Ends()
     a, b = ends.initiator(local("a", **changes)), ends.acceptor(local("b"))
     connect(a, b)
-    assert a.state is b.state is State.ENDED
+    assert a.state is b.state is AssociationState.ENDED
     assert a.reason == reason
     assert a.why.startswith("it refuses: ")
     assert b.why.startswith("refused: ")
@@ -128,10 +128,10 @@ def test_an_acceptor_who_does_not_belong_is_noticed_by_the_initiator() -> None:
         said = Challenge(1, "b", "life-1", "b:9080", True, bytes(32))
         fields = {name: value for name, value in changes.items() if name != "secret"}
         a.receive(0.0, handshake_frame(FrameKind.CHALLENGE, encode(msgspec.structs.replace(said, **fields))))
-        if a.state is State.MEETING:
+        if a.state is AssociationState.MEETING:
             a.prove()
             a.receive(0.0, handshake_frame(FrameKind.ACCEPTED, b"\x91\xc4\x00"))
-        assert a.state is State.ENDED
+        assert a.state is AssociationState.ENDED
         assert a.why
 
 
@@ -144,10 +144,10 @@ def test_whoever_accepts_without_the_secret_is_not_believed() -> None:
     (challenge,) = take(b)
     a.receive(0.0, challenge)
     take(a)
-    b.state = State.JUDGING
+    b.state = AssociationState.JUDGING
     (accepted,) = take(b)
     a.receive(0.0, accepted)
-    assert a.state is State.ENDED
+    assert a.state is AssociationState.ENDED
     assert "secret" in a.why
 
 
@@ -158,13 +158,13 @@ def test_a_replayed_handshake_proves_nothing() -> None:
     again = ends.acceptor(local("b"))
     for frame in (hello, proof):
         again.receive(0.0, frame)
-    assert again.state is State.ENDED
+    assert again.state is AssociationState.ENDED
     assert "secret" in again.why
     victim = ends.initiator(local("a"))
     victim.receive(0.0, challenge)
     take(victim)
     victim.receive(0.0, accepted)
-    assert victim.state is State.ENDED
+    assert victim.state is AssociationState.ENDED
 
 
 def test_a_reflected_handshake_proves_nothing() -> None:
@@ -172,7 +172,7 @@ def test_a_reflected_handshake_proves_nothing() -> None:
     # What a says to the attacker, the attacker says to a, on a connection of his own.
     a, own = ends.initiator(local("a")), ends.acceptor(local("a"))
     connect(a, own)
-    assert a.state is own.state is State.ENDED
+    assert a.state is own.state is AssociationState.ENDED
     assert a.reason == Reason.ITSELF
     # The same under another name: a's own proof and frames are of the other role.
     a, other = ends.initiator(local("a")), ends.initiator(local("a"))
@@ -185,7 +185,7 @@ def test_a_reflected_handshake_proves_nothing() -> None:
         take(each)
     proof = a._secrets.proof_of("initiator") if a._secrets else b""
     a.receive(0.0, handshake_frame(FrameKind.ACCEPTED, b"\x91" + msgspec.msgpack.encode(proof)))
-    assert a.state is State.ENDED
+    assert a.state is AssociationState.ENDED
 
 
 def test_frames_that_come_back_to_their_sender_are_refused() -> None:
@@ -193,7 +193,7 @@ def test_frames_that_come_back_to_their_sender_are_refused() -> None:
     a, b = ends.initiator(local("a")), ends.acceptor(local("b"))
     connect(a, b)
     assert a.receive(0.0, ends.note(a, 1)) == ()
-    assert a.state is State.ENDED
+    assert a.state is AssociationState.ENDED
 
 
 @given(st.integers(0, 3), st.data())
@@ -213,8 +213,8 @@ def test_whatever_is_changed_on_the_way_ends_the_handshake(which: int, data: st.
 
     connect(a, b, tamper)
     # A changed last frame leaves the acceptor open, and the initiator, who hangs up, not.
-    assert a.state is not State.OPEN
-    assert b.state is not State.OPEN or which == 3
+    assert a.state is not AssociationState.OPEN
+    assert b.state is not AssociationState.OPEN or which == 3
 
 
 def test_a_man_in_the_middle_of_a_handshake_cannot_add_lower_or_repeat_anything() -> None:
@@ -227,20 +227,20 @@ def test_a_man_in_the_middle_of_a_handshake_cannot_add_lower_or_repeat_anything(
     ends = Ends()
     a, b = ends.initiator(local("a", versions=(1, 2))), ends.acceptor(local("b", versions=(1, 2)))
     connect(a, b, offer_less)
-    assert a.state is b.state is State.ENDED
+    assert a.state is b.state is AssociationState.ENDED
     # He passes everything on, so that they are connected through him, and then says something of his own.
     for forge in (Sealer(1, b"").seal, Sealer(1, KEY).seal, Sealer(1, bytes(32)).seal):
         a, b = ends.initiator(local("a")), ends.acceptor(local("b"))
         connect(a, b)
         assert b.receive(0.0, forge(FrameKind.BATCH, b"\x91" + ends.codec.encode(Note(1)))) == ()
-        assert b.state is State.ENDED
+        assert b.state is AssociationState.ENDED
         assert "MAC" in b.why
     a, b = ends.initiator(local("a")), ends.acceptor(local("b"))
     connect(a, b)
     first = ends.note(a, 1)
     assert b.receive(0.0, first) == [Note(1)]
     assert b.receive(0.0, first) == ()
-    assert b.state is State.ENDED
+    assert b.state is AssociationState.ENDED
 
 
 def test_without_a_secret_a_peer_with_one_is_not_talked_to() -> None:
@@ -248,44 +248,47 @@ def test_without_a_secret_a_peer_with_one_is_not_talked_to() -> None:
         ends = Ends()
         a, b = ends.initiator(local("a", secret=ours)), ends.acceptor(local("b", secret=theirs))
         connect(a, b)
-        assert a.state is b.state is State.ENDED
+        assert a.state is b.state is AssociationState.ENDED
         assert "secret" in a.why
 
 
-LIVING = [state for state in State if state is not State.ENDED]
+LIVING = [state for state in AssociationState if state is not AssociationState.ENDED]
 LEGAL = {
-    (State.GREETING, FrameKind.CHALLENGE),
-    (State.GREETING, FrameKind.REFUSAL),
-    (State.PROVING, FrameKind.ACCEPTED),
-    (State.PROVING, FrameKind.REFUSAL),
-    (State.LISTENING, FrameKind.HELLO),
-    (State.CHALLENGING, FrameKind.PROOF),
-    (State.OPEN, FrameKind.BATCH),
-    (State.OPEN, FrameKind.HEARTBEAT),
-    (State.OPEN, FrameKind.FAREWELL),
+    (AssociationState.GREETING, FrameKind.CHALLENGE),
+    (AssociationState.GREETING, FrameKind.REFUSAL),
+    (AssociationState.PROVING, FrameKind.ACCEPTED),
+    (AssociationState.PROVING, FrameKind.REFUSAL),
+    (AssociationState.LISTENING, FrameKind.HELLO),
+    (AssociationState.CHALLENGING, FrameKind.PROOF),
+    (AssociationState.OPEN, FrameKind.BATCH),
+    (AssociationState.OPEN, FrameKind.HEARTBEAT),
+    (AssociationState.OPEN, FrameKind.FAREWELL),
 }
 
 
-def brought_to(state: State) -> tuple[Association, Association]:
+def brought_to(state: AssociationState) -> tuple[Association, Association]:
     """The end that is in that state, and the other one."""
     ends = Ends()
     a, b = ends.initiator(local("a")), ends.acceptor(local("b"))
-    steps: list[tuple[State, Association, Association]] = [(State.GREETING, a, b), (State.LISTENING, b, a)]
+    steps: list[tuple[AssociationState, Association, Association]] = [
+        (AssociationState.GREETING, a, b),
+        (AssociationState.LISTENING, b, a),
+    ]
     (hello,) = take(a)
-    if state in (State.GREETING, State.LISTENING):
+    if state in (AssociationState.GREETING, AssociationState.LISTENING):
         return next((own, other) for at, own, other in steps if at is state)
     b.receive(0.0, hello)
-    if state is State.CHALLENGING:
+    if state is AssociationState.CHALLENGING:
         return b, a
     (challenge,) = take(b)
     a.receive(0.0, challenge)
-    if state is State.MEETING:
+    if state is AssociationState.MEETING:
         return a, b
     (proof,) = take(a)
-    if state is State.PROVING:
+    if state is AssociationState.PROVING:
         return a, b
     b.receive(0.0, proof)
-    if state is State.JUDGING:
+    if state is AssociationState.JUDGING:
         return b, a
     (accepted,) = take(b)
     a.receive(0.0, accepted)
@@ -293,17 +296,19 @@ def brought_to(state: State) -> tuple[Association, Association]:
 
 
 @pytest.mark.parametrize(("state", "kind"), list(product(LIVING, FrameKind)))
-def test_a_frame_out_of_its_turn_ends_the_connection(state: State, kind: FrameKind) -> None:
+def test_a_frame_out_of_its_turn_ends_the_connection(state: AssociationState, kind: FrameKind) -> None:
     association, other = brought_to(state)
     assert association.state is state
     session = other._sealer
-    frame = session.seal(kind, b"\x90") if session and state is State.OPEN else handshake_frame(kind, b"\x90")
+    frame = (
+        session.seal(kind, b"\x90") if session and state is AssociationState.OPEN else handshake_frame(kind, b"\x90")
+    )
     assert association.receive(0.0, frame) in ((), [])
-    if (state, kind) == (State.OPEN, FrameKind.BATCH):
-        assert association.state is State.OPEN
+    if (state, kind) == (AssociationState.OPEN, FrameKind.BATCH):
+        assert association.state is AssociationState.OPEN
     else:
         # Legal ones among them are not what they should be inside.
-        assert association.state is State.ENDED
+        assert association.state is AssociationState.ENDED
         assert association.why
     assert association.receive(0.0, frame) in ((), [])
 
@@ -312,13 +317,24 @@ def test_the_table_of_transitions_is_what_the_protocol_says() -> None:
     assert set(Association._TRANSITIONS) == LEGAL
 
 
-@given(st.sampled_from([State.GREETING, State.LISTENING, State.CHALLENGING, State.PROVING, State.OPEN]), st.data())
-def test_garbage_ends_the_connection_in_any_state(state: State, data: st.DataObject) -> None:
+@given(
+    st.sampled_from(
+        [
+            AssociationState.GREETING,
+            AssociationState.LISTENING,
+            AssociationState.CHALLENGING,
+            AssociationState.PROVING,
+            AssociationState.OPEN,
+        ]
+    ),
+    st.data(),
+)
+def test_garbage_ends_the_connection_in_any_state(state: AssociationState, data: st.DataObject) -> None:
     association, _ = brought_to(state)
     kind = data.draw(st.sampled_from(FrameKind))
     junk = data.draw(st.binary(max_size=200))
     association.receive(0.0, data.draw(st.sampled_from([junk, handshake_frame(kind, junk)])))
-    assert association.state is State.ENDED
+    assert association.state is AssociationState.ENDED
 
 
 def test_heartbeats_are_said_when_nothing_else_is_and_silence_ends_it() -> None:
@@ -344,14 +360,14 @@ def test_heartbeats_are_said_when_nothing_else_is_and_silence_ends_it() -> None:
 
 def ended_at(association: Association, now_s: float) -> str:
     association.tick(now_s - 0.01)
-    assert association.state is State.OPEN
+    assert association.state is AssociationState.OPEN
     association.tick(now_s)
     return association.why
 
 
 def test_a_handshake_has_a_deadline_in_every_state() -> None:
     for state in LIVING:
-        if state is State.OPEN:
+        if state is AssociationState.OPEN:
             continue
         association, _ = brought_to(state)
         association.tick(SETTINGS.handshake_timeout_s - 0.1)
@@ -385,5 +401,5 @@ def test_overlong_names_and_wrong_nonces_are_refused() -> None:
     ):
         acceptor = Ends().acceptor(local("b"))
         acceptor.receive(0.0, handshake_frame(FrameKind.HELLO, encode(msgspec.structs.replace(good, **changes))))
-        assert acceptor.state is State.ENDED
+        assert acceptor.state is AssociationState.ENDED
         assert acceptor.outgoing == []

@@ -14,7 +14,7 @@ import pytest
 from actorkit.ids import NodeId
 from actorkit.remoting import Connected, RemotingSettings, Unreachable
 from actorkit.remoting.aiohttp_transport import PATH
-from actorkit.remoting.association import Association, State
+from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.handshake import Hello, Local, encode
 from actorkit.testing.simulation import stream
 from actorkit.wire import Codec, FrameKind, Sealer
@@ -237,8 +237,8 @@ async def through(recorder: Recorder, client: SocketNode) -> None:
         codec.declare(Note)
         association = Association(local, codec, RemotingSettings(), 0.0, stream(1, "n").randbytes(32))
         association.initiate(attempt=1, last_session=b"")
-        while association.state is not State.OPEN:
-            if association.state is State.MEETING:
+        while association.state is not AssociationState.OPEN:
+            if association.state is AssociationState.MEETING:
                 association.prove()
             for frame in association.outgoing:
                 await ws.send_bytes(frame)

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import NOWHERE, Call, Handler, Progress
+from actorkit.persistence.calls import NOWHERE, Call, Handler
 
 __all__ = ["begun"]
 
@@ -17,5 +17,5 @@ def begun(
     """A call as a region hands it on."""
     call: Call[Any] = Call(NOWHERE, pid, handler, args)
     call.future, call.bucket, call.deadline = loop.create_future(), {}, deadline
-    call.progress = Progress.QUEUED
+    call.progress = "queued"
     return call

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.activation_queue import ActivationQueue
 from tests.persistence.actors import Account
@@ -163,4 +163,4 @@ def test_every_call_comes_out_once(steps: Sequence[tuple[int, int, str]]) -> Non
     assert not waiting
     assert len(out) == len({id(call) for call in out})
     left_out = {id(call) for call in added} - {id(call) for call in out}
-    assert all(call.progress is Progress.ENDED for call in added if id(call) in left_out)
+    assert all(call.progress == "ended" for call in added if id(call) in left_out)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from functools import partial
 from itertools import pairwise
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 
@@ -26,6 +26,7 @@ from actorkit import (
 )
 from actorkit.errors import Overloaded
 from actorkit.ids import shard_of
+from actorkit.journal.protocols import Due, DuePage
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import SimulatedCluster
 from actorkit.testing.simulation import NodeSettings, World
@@ -207,6 +208,46 @@ async def test_no_more_lanes_are_served_at_a_time_than_may_be(nodes: Nodes, jour
     for number in range(200):
         assert await system.get(Parrot, f"b{number}").heard() == [f"a{number}: 1", f"a{number}: 2"]
     await asyncio.sleep(1)
+
+
+async def test_a_message_with_nothing_before_it_waits_for_no_read_and_comes_once_though_a_read_finds_it(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system = await nodes.start(journal)
+    await system.get(Parrot, "b").heard()
+    read_due, asked, handled, may_end = journal.inner.read_due, asyncio.Event(), asyncio.Event(), asyncio.Event()
+    found: list[Due] = []
+
+    async def slowly(shards: list[int], **how: Any) -> DuePage:
+        asked.set()
+        await handled.wait()
+        page = await read_due(range(journal.inner.shards), **{**how, "until_us": 1 << 60})
+        found.extend(page.items)
+        await may_end.wait()
+        return page
+
+    monkeypatch.setattr(journal.inner, "read_due", slowly)
+    await asked.wait()
+    Parrot.listening = handled.set
+    await system.get(Parrot, "a").tell("b", ["1"])
+    await eventually(lambda: system.courier.delivered == 1)
+    assert len(found) == 1
+    may_end.set()
+    await hears(system, "b", ["a: 1"])
+    assert len(Parrot.tried) == 1
+
+
+async def test_messages_that_never_end_leave_room_for_reminders(nodes: Nodes, journal: ScriptedJournal) -> None:
+    system = await nodes.start(journal, deliveries_max=4)
+    under_way: set[int] = set()
+    Parrot.listening = lambda: under_way.add(system.courier.under_way)
+    await system.get(Parrot, "c").note("wake up", 0.05)
+    for turn in range(100):
+        await asyncio.gather(*(system.get(Parrot, f"a{n}").tell(f"b{turn}", ["1"]) for n in range(10)))
+        await asyncio.sleep(0.001)
+    assert await system.get(Parrot, "c").heard() == ["itself: wake up"]
+    await eventually(lambda: system.courier.delivered == 1_001)
+    assert max(under_way) <= 4
 
 
 async def test_a_message_whose_answer_is_lost_acts_once(nodes: Nodes, journal: ScriptedJournal) -> None:

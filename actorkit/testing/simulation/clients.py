@@ -25,7 +25,7 @@ from actorkit.errors import (
 )
 from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.calls import Call, Kind, Progress
+from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, encode_outcome, encode_rejection
@@ -183,10 +183,10 @@ class Client:
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Sends a call; its future ends in a reply or in an error below ``CallError``."""
-        if call.progress is not Progress.MADE:
+        if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited before: make another one")
         call.command_id = self.next_command_id
-        call.progress = Progress.RUNNING
+        call.progress = "running"
         self._numbers += 1
         number, pid, handler = self._numbers, call.pid, call.handler
         within_s = self._deadline_s if call.deadline_s is None else call.deadline_s
@@ -254,5 +254,5 @@ class Client:
         if waiting is None:
             return
         self._chosen[waiting.call.pid] += 1
-        kind = OutcomeUnknown if waiting.call.handler.kind is Kind.COMMAND else Unavailable
+        kind = OutcomeUnknown if waiting.call.handler.kind == "command" else Unavailable
         waiting.future.set_exception(kind(str(waiting.call.pid), "no answer has come"))

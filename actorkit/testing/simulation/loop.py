@@ -26,7 +26,7 @@ from typing import Any, TypeVar, TypeVarTuple, Unpack
 
 from actorkit.bare_loop import BareLoop, Reach
 from actorkit.errors import SimulationEscape, SimulationStuck
-from actorkit.testing.simulation.process import MachineClock, Process, State
+from actorkit.testing.simulation.process import MachineClock, Process, ProcessState
 
 __all__ = ["ScheduledCall", "SimulatedLoop"]
 
@@ -178,9 +178,9 @@ class SimulatedLoop(BareLoop):
 
     def crash(self, process: Process) -> None:
         """It ends now. What it had scheduled never runs, and neither does any code of its own that would clean up."""
-        if process.state is State.DEAD:
+        if process.state is ProcessState.DEAD:
             return
-        process.state = State.DEAD
+        process.state = ProcessState.DEAD
         # asyncio knows of all tasks, also of those that it started by itself.
         process.grave.extend(asyncio.all_tasks(self))
         process.grave.extend(process.deferred)
@@ -195,16 +195,16 @@ class SimulatedLoop(BareLoop):
         A process that is paused twice goes on when it was resumed twice.
         """
         process.holds += 1
-        if process.state is State.RUNNING:
-            process.state = State.PAUSED
+        if process.state is ProcessState.RUNNING:
+            process.state = ProcessState.PAUSED
             process.paused_since_s = self.now_s
 
     def resume(self, process: Process) -> None:
         """It goes on with what has come meanwhile, in that order."""
         process.holds -= 1
-        if process.state is not State.PAUSED or process.holds > 0:
+        if process.state is not ProcessState.PAUSED or process.holds > 0:
             return
-        process.state = State.RUNNING
+        process.state = ProcessState.RUNNING
         process.paused_s += self.now_s - process.paused_since_s
         local_s = process.clock.monotonic_s()
         for call in process.deferred:
@@ -333,7 +333,7 @@ class SimulatedLoop(BareLoop):
             if callback is None:
                 continue
             process = call.process
-            special = process.state is not State.RUNNING or process.at_step is not None
+            special = process.state is not ProcessState.RUNNING or process.at_step is not None
             if special and not self._may_run(process, call):
                 continue
             self.steps += 1
@@ -357,11 +357,11 @@ class SimulatedLoop(BareLoop):
         if planned is not None and process.steps >= planned[0]:
             process.at_step = None
             planned[1]()
-        if process.state is State.PAUSED:
+        if process.state is ProcessState.PAUSED:
             process.deferred.append(call)
-        elif process.state is State.DEAD:
+        elif process.state is ProcessState.DEAD:
             process.grave.append(call)
-        return process.state is State.RUNNING
+        return process.state is ProcessState.RUNNING
 
     def _spins(self) -> SimulationStuck:
         why = f"{_STEPS_AT_ONE_INSTANT_MAX} calls have run at {self.now_s:.6f} s without time going on"

@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from actorkit.testing.simulation.loop import ScheduledCall
 
-__all__ = ["MachineClock", "Process", "State"]
+__all__ = ["MachineClock", "Process", "ProcessState"]
 
 WALL_START_US = 1_700_000_000_000_000
 
 
-class State(Enum):
+class ProcessState(Enum):
     """The state of a process."""
 
     RUNNING = "running"
@@ -110,7 +110,7 @@ class Process:
         self.name = name
         self.number = number
         self.clock = clock
-        self.state = State.RUNNING
+        self.state = ProcessState.RUNNING
         self.steps = 0
         """The number of its calls that have run."""
         self.at_step: tuple[int, Callable[[], None]] | None = None
@@ -128,11 +128,11 @@ class Process:
 
     def kill(self) -> None:
         """For processes that have done nothing yet; others are crashed by their loop."""
-        self.state = State.DEAD
+        self.state = ProcessState.DEAD
 
     @property
     def alive(self) -> bool:
-        return self.state is not State.DEAD
+        return self.state is not ProcessState.DEAD
 
     def __repr__(self) -> str:
         return f"<{self.name}, {self.state.value}>"
