@@ -16,6 +16,7 @@
     ├── DeclarationError                 a class (actor, event, state) is declared wrongly
     │   └── EventMismatch                the journal has events that the declared ones do not fit
     ├── ConfigurationError               a setting or a URL is not usable
+    │   └── InvalidId                    a text is no id of an entity or a run
     ├── ActorStopped                     the actor that was to receive a message has stopped
     ├── EventError                       an event in the journal cannot be used
     │   ├── UnknownEvent                 no class is declared for its name
@@ -66,6 +67,7 @@ __all__ = [
     "HandlerFailed",
     "HandshakeFailed",
     "IdempotencyKeyReused",
+    "InvalidId",
     "JournalCorrupt",
     "JournalError",
     "JournalFailed",
@@ -289,6 +291,10 @@ class EventMismatch(DeclarationError):
 
 class ConfigurationError(ActorkitError, ValueError):
     """A setting or a URL is not usable; the text says which and what it should look like."""
+
+
+class InvalidId(ConfigurationError):
+    """A text is no id of an entity or a run. Ids mostly come from clients, who are told so by ``Problem.of``."""
 
 
 class ActorStopped(ActorkitError):

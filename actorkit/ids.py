@@ -9,7 +9,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import NamedTuple, NewType
 
-from actorkit.errors import ConfigurationError
+from actorkit.errors import InvalidId
 
 __all__ = ["ENTITY_ID_MAX_CHARS", "ActorPath", "Epoch", "NodeId", "PersistenceId", "ShardId", "shard_of"]
 
@@ -36,18 +36,18 @@ class PersistenceId(NamedTuple):
 
     @classmethod
     def checked(cls, type: str, id: str) -> PersistenceId:
-        """Raises ``ConfigurationError`` on an empty or overlong id; any other text is a valid id."""
+        """Raises ``InvalidId`` on an empty or overlong id; any other text is a valid id."""
         if not isinstance(id, str):
-            raise ConfigurationError(f"an id of {type} is a string, not {id!r}")
+            raise InvalidId(f"an id of {type} is a string, not {id!r}")
         if not id or len(id) > ENTITY_ID_MAX_CHARS:
-            raise ConfigurationError(
+            raise InvalidId(
                 f"an id of {type} has 1 to {ENTITY_ID_MAX_CHARS} characters, this one has {len(id)}: {id[:40]!r}"
             )
         if not id.isascii():
             try:
                 id.encode()
             except UnicodeEncodeError as error:
-                raise ConfigurationError(f"{id[:40]!r} is no id of {type}: it cannot be written as UTF-8") from error
+                raise InvalidId(f"{id[:40]!r} is no id of {type}: it cannot be written as UTF-8") from error
         return cls(type, id)
 
     @classmethod
@@ -55,7 +55,7 @@ class PersistenceId(NamedTuple):
         """The entity of a stream's name; the type has no slash, the id may."""
         type, slash, id = stream.partition("/")
         if not slash:
-            raise ConfigurationError(f"{stream!r} is not the name of a stream: expected type/id")
+            raise InvalidId(f"{stream!r} is not the name of a stream: expected type/id")
         return cls(type, id)
 
 

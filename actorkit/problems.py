@@ -20,6 +20,7 @@ import msgspec
 from actorkit.errors import (
     HandlerFailed,
     IdempotencyKeyReused,
+    InvalidId,
     JournalUnavailable,
     OutcomeUnknown,
     Overloaded,
@@ -69,6 +70,8 @@ class Problem(Exception):
                 return error
             case IdempotencyKeyReused():
                 return cls(422, "idempotency-key-reused", "the key came with another request before: take a new one")
+            case InvalidId():
+                return cls(400, "invalid-request", str(error))
             case Rejected():
                 status = (statuses or {}).get(error.code, 409)
                 return cls(status, error.code, error.reason or _title(error.code), members=error.details)

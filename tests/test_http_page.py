@@ -17,7 +17,9 @@ import pytest
 from tests.processes.ports import free_port
 
 PAGE = (Path(__file__).parent.parent / "docs" / "http.md").read_text()
-TICKETS, WITH_PYDANTIC, WITH_AIOHTTP, SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+TICKETS, WITH_PYDANTIC, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(
+    r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL
+)
 
 
 @asynccontextmanager
@@ -65,6 +67,26 @@ async def test_four_workers_of_uvicorn_are_one_box_office(tmp_path: Path) -> Non
             problem = await response.json()
             assert (response.status, response.content_type) == (409, "application/problem+json")
             assert (problem["type"], problem["detail"]) == ("/problems/sold-out", "all 100 seats are sold")
+        async with session.post(f"/concerts/{'q' * 600}/tickets?buyer=eve") as response:
+            assert response.status == 400
+
+
+async def test_what_a_run_publishes_is_followed_as_server_sent_events_over_lost_connections(tmp_path: Path) -> None:
+    (tmp_path / "tickets.py").write_text(TICKETS)
+    (tmp_path / "reviews.py").write_text(REVIEWS)
+    port = free_port()
+    words: list[str] = []
+    async with served(tmp_path, port, "-m", "uvicorn", "reviews:app", "--workers", "2", "--port", str(port)) as session:
+        while True:
+            headers = {"Connection": "close", "Last-Event-ID": str(len(words) - 1)}
+            async with session.get("/concerts/queen/review", headers=headers) as response:
+                assert response.content_type == "text/event-stream"
+                event = (await response.content.readuntil(b"\n\n")).decode()
+            if (part := re.fullmatch(r'id: (\d+)\ndata: "(\w+)"\n\n', event)) is None:
+                break
+            words[int(part[1]) :] = [part[2]]
+    assert event.startswith("event: end")
+    assert " ".join(words) == "queen was loud and far too short"
 
 
 async def test_the_same_with_aiohttp_and_in_a_script(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from importlib import import_module
@@ -15,9 +16,12 @@ from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.history import HistoryEntry, read_history
+from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.history import HistoryEntry, plain, read_history
 from actorkit.persistence.known_forms import modules_of
 from actorkit.sharding.region import declared_types
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.outcomes import Outcome, decode_outcomes, stored_refusal
 
 __all__ = ["entities", "history"]
 
@@ -63,9 +67,13 @@ def history(entity: str, at: str | None, as_json: bool, journal: str) -> None:
             raise click.ClickException(
                 f"there is no event of {entity}: `actorkit journal stats` shows which types there are"
             )
-        entity_type = _class_of(PersistenceId.parse(entity).type, await store.read_forms())
+        type, forms = PersistenceId.parse(entity).type, await store.read_forms()
+        is_run = Workflow.__module__ in modules_of(type, forms)
+        entity_type = None if is_run else _class_of(type, forms)
         shown = False
         async for entry in _entries(store, entity, entity_type, at):
+            if is_run:
+                entry.fields.update({name: _of_a_run(name, value) for name, value in entry.fields.items()})
             click.echo(msgspec.json.encode(entry) if as_json else _for_people(entry))
             shown = True
         if not shown:
@@ -120,6 +128,28 @@ async def _version_at(store: Store, entity: str, at: str) -> int:
         event = await store.read_stream(entity, after=middle - 1, limit=1)
         low, high = (middle, high) if event and event[0].time_us <= time_us else (low, middle)
     return low
+
+
+def _of_a_run(name: str, value: Any) -> Any:
+    """A field of an event of a run, which keeps the values of its workflow encoded."""
+    if not value or name not in ("arguments", "value", "result", "refusal", "outcomes"):
+        return value
+    data = b64decode(value)
+    try:
+        if name == "refusal":
+            return str(stored_refusal(data))
+        if name == "outcomes":
+            return [_outcome(each) for each in decode_outcomes(data)]
+        return plain(msgspec.msgpack.decode(data))
+    except (*UNDECODABLE, TypeError):
+        # A piece of something large, or a map that needs its declaration.
+        return f"{len(data):,} bytes"
+
+
+def _outcome(outcome: Outcome) -> dict[str, Any]:
+    if outcome.refusal:
+        return {"step": outcome.name, "refusal": str(stored_refusal(outcome.refusal))}
+    return {"step": outcome.name, "reply": plain(msgspec.msgpack.decode(outcome.reply)) if outcome.reply else None}
 
 
 def _for_people(entry: HistoryEntry) -> str:

@@ -13,16 +13,19 @@ from actorkit.cli.messages import messages
 from actorkit.cli.nodes import drain, members, shards, top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.runs import runs
+from actorkit.errors import ActorkitError
 
 __all__ = ["main"]
 
 
 class _Commands(click.Group):
-    """Ends with one line, too, where what is printed cannot be written, as on a full disk."""
+    """Ends with one line after an error of ours, and where what is printed cannot be written, as on a full disk."""
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
+        except ActorkitError as error:
+            raise click.ClickException(str(error)) from error
         except OSError as error:
             if error.errno == errno.EPIPE:
                 raise  # whoever reads has had enough, which click knows

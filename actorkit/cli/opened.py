@@ -13,7 +13,6 @@ from rich.progress import MofNCompleteColumn, Progress, TaskID
 from rich.table import Column, Table
 
 from actorkit import logs
-from actorkit.errors import ActorkitError
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.urls import journal_from_url
 
@@ -84,10 +83,7 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
             await store.close()
 
     logs.configure(level="WARNING")
-    try:
-        asyncio.run(run())
-    except ActorkitError as error:
-        raise click.ClickException(str(error)) from error
+    asyncio.run(run())
 
 
 def store_of(url: str) -> KeptStore:

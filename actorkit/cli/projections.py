@@ -90,9 +90,9 @@ def _declared(name: str) -> Any:
         raise click.UsageError(
             f"{name} is not there ({error}): expected MODULE:NAME, such as pools:Occupancy"
         ) from error
-    from actorkit.projection import Table
+    from actorkit.projection import AtLeastOnce, Projection
 
-    return found if not isinstance(found, type) or issubclass(found, Table) else found()
+    return found() if isinstance(found, type) and issubclass(found, Projection | AtLeastOnce) else found
 
 
 @projection.command("run")
@@ -133,7 +133,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
         import sqlalchemy as sa
 
         cursor, letter, state = kept.CURSOR, kept.LETTER, kept.STATE
-        found = version or await _newest(engine, kept, name)
+        found = await _version_of(engine, kept, name, version)
         taken = sa.select(cursor.c.shard, cursor.c.position).where(cursor.c.name == name, cursor.c.version == found)
         aside = sa.select(sa.func.count()).where(letter.c.name == name, letter.c.version == found)
         paused = sa.select(state.c.version).where(
@@ -146,7 +146,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
                 async with engine.connect() as db:
                     positions = {row.shard: row.position for row in await db.execute(taken)}
                     is_paused = (await db.execute(paused)).first() is not None
-                    missing = (await db.execute(aside.where(letter.c.state != "dropped"))).scalar_one()
+                    missing = (await db.execute(aside.where(letter.c.state.in_(kept.WAITING)))).scalar_one()
                 done = sum(min(positions.get(shard, 0), head) for shard, head in heads.items())
                 progress("records", done, sum(heads.values()))
                 if done == sum(heads.values()):
@@ -177,7 +177,7 @@ def list_projections(database: str) -> None:
         state, letter, cursor = kept.STATE, kept.LETTER, kept.CURSOR
         async with engine.connect() as db:
             states = (await db.execute(sa.select(state).order_by(state.c.name, state.c.version))).all()
-            aside = sa.select(letter.c.name, letter.c.version, sa.func.count()).where(letter.c.state != "dropped")
+            aside = sa.select(letter.c.name, letter.c.version, sa.func.count()).where(letter.c.state.in_(kept.WAITING))
             letters = {
                 tuple(row[:2]): row[2] for row in await db.execute(aside.group_by(letter.c.name, letter.c.version))
             }
@@ -195,27 +195,25 @@ def list_projections(database: str) -> None:
     _with_database(database, show)
 
 
-async def _newest(engine: Any, kept: Any, name: str) -> int:
+async def _version_of(engine: Any, kept: Any, name: str, version: int | None) -> int:
+    """The version that is meant: the newest unless one is given. Ends with one line where it is not there."""
     import sqlalchemy as sa
 
     async with engine.connect() as db:
-        found = (
-            await db.execute(sa.select(sa.func.max(kept.STATE.c.version)).where(kept.STATE.c.name == name))
-        ).scalar()
-    if found is None:
-        raise click.ClickException(f"there is no projection {name}: `actorkit projection list` has all")
-    return int(found)
+        found: list[int] = list(await db.scalars(sa.select(kept.STATE.c.version).where(kept.STATE.c.name == name)))
+    if not found or version not in (None, *found):
+        what = f"version {version} of" if found else "projection"
+        raise click.ClickException(f"there is no {what} {name}: `actorkit projection list` has all")
+    return version or max(found)
 
 
 async def _set(engine: Any, kept: Any, name: str, version: int | None, **values: Any) -> int:
     """Changes what is kept of a projection, and returns its version."""
     import sqlalchemy as sa
 
-    table, found = kept.STATE, version or await _newest(engine, kept, name)
+    table, found = kept.STATE, await _version_of(engine, kept, name, version)
     async with engine.begin() as db:
-        changed = sa.update(table).where(table.c.name == name, table.c.version == found).values(**values)
-        if not (await db.execute(changed)).rowcount:
-            raise click.ClickException(f"there is no version {found} of {name}: `actorkit projection list` has all")
+        await db.execute(sa.update(table).where(table.c.name == name, table.c.version == found).values(**values))
     return found
 
 
@@ -263,21 +261,24 @@ def rebuild(name: str, version: int | None, database: str) -> None:
     """Empties the tables of a projection and fills them anew.
 
     To have the old rows shown until the new ones are there, raise the version instead. Whoever is told at least once is
-    told everything again.
+    told everything again. Events that were dropped are tried anew, and stay in the list of dead letters.
     """
 
     async def work(engine: Any, kept: Any) -> None:
         import sqlalchemy as sa
 
-        found = version or await _newest(engine, kept, name)
+        found = await _version_of(engine, kept, name, version)
         async with engine.connect() as db:
             tables = await _tables(db, kept, name, found)
         if not tables:
             click.confirm(f"{name} will tell everybody everything that ever was. Go on?", abort=True, err=True)
         await _set(engine, kept, name, found, state="filling", journal="")
         async with engine.begin() as db:
-            for table in (kept.CURSOR, kept.LETTER):
-                await db.execute(sa.delete(table).where(table.c.name == name, table.c.version == found))
+            cursor, letter = kept.CURSOR, kept.LETTER
+            its = letter.c.name == name, letter.c.version == found
+            await db.execute(sa.delete(cursor).where(cursor.c.name == name, cursor.c.version == found))
+            await db.execute(sa.delete(letter).where(*its, letter.c.state.in_(kept.WAITING)))
+            await db.execute(sa.update(letter).where(*its).values(state="dropped before"))
             for table in tables:
                 await db.execute(sa.delete(table))
         click.echo(f"{name} {found} is filled anew: `actorkit projection wait {name}` shows how far it is")
@@ -298,6 +299,7 @@ def drop(name: str, version: int, database: str) -> None:
     async def work(engine: Any, kept: Any) -> None:
         import sqlalchemy as sa
 
+        await _version_of(engine, kept, name, version)
         async with engine.begin() as db:
             mine, versions = kept.STATE.c.name == name, kept.STATE.c.version
             shown = (await db.execute(sa.select(versions).where(mine, kept.STATE.c.shown))).scalar()
@@ -319,10 +321,17 @@ def drop(name: str, version: int, database: str) -> None:
 @projection.command()
 @click.argument("table", metavar="MODULE:NAME")
 @click.option("--every", type=click.FloatRange(min=0, min_open=True), help="Again after so many seconds, for ever.")
+@click.option(
+    "--delay",
+    type=click.FloatRange(0, 86_400),
+    default=5.0,
+    show_default=True,
+    help="Seconds that the table is given to catch up.",
+)
 @click.option("--metrics", metavar="HOST:PORT", help="Shows Prometheus there what was found, with --every.")
 @_database
 @journal_option
-def verify(table: str, every: float | None, metrics: str | None, database: str, journal: str) -> None:
+def verify(table: str, every: float | None, delay: float, metrics: str | None, database: str, journal: str) -> None:
     """Makes all rows of a table anew from the journal, and compares.
 
     It ends with 1 where some differ. Nodes may run meanwhile.
@@ -340,7 +349,7 @@ def verify(table: str, every: float | None, metrics: str | None, database: str, 
             start_http_server(port, host)
         while True:
             with progress_shown() as progress:
-                compared, left_out, wrong = await verify_table(store, engine, declared, progress)
+                compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
             without = f"; {left_out} left out, of which events were put aside" if left_out else ""
             click.echo(f"{compared} entities compared, {len(wrong)} rows differ{without}")
             if wrong and every is None:

@@ -12,6 +12,7 @@ import click
 
 from actorkit import logs
 from actorkit.cli.opened import journal_option, print_table, shown_time, table_of, with_journal
+from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import RunEntry, Store
 from actorkit.node import ActorSystem
@@ -72,25 +73,29 @@ class _Wanted(NamedTuple):
     step: str | None
     older_h: float | None
 
+    @property
+    def chooses(self) -> bool:
+        return bool(self.phases) or self.step is not None or self.older_h is not None
+
 
 def _phases(held: bool, failed: bool) -> tuple[str, ...]:
     return ((Phase.HELD,) if held else ()) + (_FOR_PEOPLE if failed else ())
 
 
 async def _show_runs(wanted: _Wanted, store: Store) -> None:
-    if not wanted.phases and wanted.step is None and wanted.older_h is None:
+    if not wanted.chooses:
         table = table_of("workflow", "phase", "runs")
         for (workflow, phase), count in sorted((await store.count_runs()).items()):
             table.add_row(workflow, phase, str(count))
         print_table(table)
         return
     table = table_of("run", "phase", "step", "tries", "begun", "why")
-    found = [run async for run in _matching(wanted, store)]
-    for run in found[:_SHOWN_MAX]:
+    async for run in _matching(wanted, store):
+        if table.row_count == _SHOWN_MAX:
+            table.caption = f"There are more than these {_SHOWN_MAX:,}: choose by --step or --older."
+            break
         table.add_row(run.stream, run.phase, run.step, str(run.tries or ""), shown_time(run.begun_us), run.why)
     print_table(table)
-    if len(found) > _SHOWN_MAX:
-        click.echo(f"and {len(found) - _SHOWN_MAX} more")
 
 
 async def _matching(wanted: _Wanted, store: Store) -> AsyncIterator[RunEntry]:
@@ -109,7 +114,7 @@ async def _matching(wanted: _Wanted, store: Store) -> AsyncIterator[RunEntry]:
 
 def _tell_runs(wanted: _Wanted, names: tuple[str, ...], command: str, done: str) -> None:
     """Has runs do something, and says which ones have refused. Their nodes have to be up."""
-    if bool(names) == bool(wanted.phases or wanted.step or wanted.older_h):
+    if bool(names) == wanted.chooses:
         raise click.UsageError(
             "give runs, such as transfer/t-17, or say which ones, as in `actorkit runs --held retry`"
         )
@@ -126,7 +131,7 @@ def _tell_runs(wanted: _Wanted, names: tuple[str, ...], command: str, done: str)
             for begin in range(0, len(streams), _ANSWERS_AT_ONCE):
                 asked = streams[begin : begin + _ANSWERS_AT_ONCE]
                 answers = await asyncio.gather(
-                    *(system.runner.tell(PersistenceId.parse(stream), command) for stream in asked),
+                    *(_tell(system, stream, command) for stream in asked),
                     return_exceptions=True,
                 )
                 refused += [f"{name}: {error}" for name, error in zip(asked, answers, strict=True) if error is not None]
@@ -135,3 +140,13 @@ def _tell_runs(wanted: _Wanted, names: tuple[str, ...], command: str, done: str)
             raise click.ClickException("\n".join(["not these:", *refused]))
 
     with_journal(wanted.journal, work)
+
+
+async def _tell(system: ActorSystem, stream: str, command: str) -> None:
+    pid = PersistenceId.parse(stream)
+    phase = (await system.runner.tell(pid, "status")).phase
+    if phase not in (Phase.RUNNING, Phase.WAITING, Phase.HELD):
+        raise Rejected(f"it has ended: it is {phase}" if phase else "there is no run of this id")
+    await system.runner.tell(pid, command)
+    if command == "cancel" and phase == Phase.HELD:
+        click.echo(f"{stream} is held: it hears of that once its code lets it go on", err=True)

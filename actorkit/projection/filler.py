@@ -31,14 +31,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.projection.kept import CURSOR, LETTER, STATE, show, upsert
+from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, show, upsert
 from actorkit.projection.outputs import Failure, Output, is_ended
 
 __all__ = ["Filler", "ProjectionSettings", "Source"]
 
 _log = structlog.get_logger("actorkit.projection")
 
-_WAITING: Final = ("parked", "retry", "drop")
 _CLAIM: Final = (LETTER.c.id, LETTER.c.shard, LETTER.c.stream, LETTER.c.sequence, LETTER.c.state, LETTER.c.time)
 """What it takes to try an event again. (The event itself may be large.)"""
 _LOOK_S: Final = 1.0
@@ -162,7 +161,7 @@ class Filler:
             mine, CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("after")
         )
         self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(
-            self._mine(LETTER), LETTER.c.state.in_(_WAITING)
+            self._mine(LETTER), LETTER.c.state.in_(WAITING)
         )
 
     def _mine(self, table: sa.Table) -> Any:
@@ -248,7 +247,7 @@ class Filler:
         """What people and other releases have said meanwhile, and whether a new version has everything."""
         async with self._engine.connect() as db:
             state = (await db.execute(sa.select(STATE).where(self._mine(STATE)))).mappings().first()
-            waiting = sa.select(sa.func.count()).where(self._mine(LETTER), LETTER.c.state.in_(_WAITING))
+            waiting = sa.select(sa.func.count()).where(self._mine(LETTER), LETTER.c.state.in_(WAITING))
             aside = (await db.execute(waiting)).scalar_one()
         _ASIDE.labels(self._output.name).set(aside)
         cursors, heads = await self._cursors(), await self._heads()
@@ -283,7 +282,7 @@ class Filler:
         """Shows this version, unless a later one is, or the one that is has taken more."""
         name, version = self._output.name, self._output.version
         newest = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
-        aside = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(_WAITING))
+        aside = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
         async with self._turn, self._engine.begin() as db:
             shown = (await db.execute(newest)).scalar() or 0
             counts = await db.execute(aside.group_by(LETTER.c.version))
@@ -497,7 +496,7 @@ class Filler:
         release; and those of which a person has said so."""
         if not self._mends:
             return
-        waiting = sa.select(*_CLAIM).where(self._mine(LETTER), LETTER.c.state.in_(_WAITING)).order_by(LETTER.c.time)
+        waiting = sa.select(*_CLAIM).where(self._mine(LETTER), LETTER.c.state.in_(WAITING)).order_by(LETTER.c.time)
         async with self._engine.connect() as db:
             letters = [dict(row) for row in (await db.execute(waiting)).mappings()]
         shards = set(self._source.shards())
@@ -530,7 +529,7 @@ class Filler:
             await db.execute(sa.update(CURSOR).where(*cursor).values(position=CURSOR.c.position))
             until = (await db.execute(sa.select(CURSOR.c.position).where(*cursor))).scalar_one()
             found = (await db.execute(sa.select(*_CLAIM).where(LETTER.c.id == letter["id"]))).mappings().first()
-            if found is None or found["state"] not in _WAITING:
+            if found is None or found["state"] not in WAITING:
                 return True
             now = dict(found)
             if told is None:

@@ -16,7 +16,18 @@ from sqlalchemy.sql.base import Executable
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["CURSOR", "LETTER", "OWN", "STATE", "engine_of", "has_projections", "is_passing", "show", "upsert"]
+__all__ = [
+    "CURSOR",
+    "LETTER",
+    "OWN",
+    "STATE",
+    "WAITING",
+    "engine_of",
+    "has_projections",
+    "is_passing",
+    "show",
+    "upsert",
+]
 
 OWN: Final = sa.MetaData()
 """What is kept beside the tables."""
@@ -62,8 +73,10 @@ LETTER: Final = sa.Table(
     sqlite_autoincrement=True,
 )
 """Events that a projection could not take: ``parked``, with all later ones of their entity waiting behind; ``retry``,
-to be tried again at once; ``drop``, to be left out; and ``dropped``. ``time`` is that of the last attempt. An id means
-one event, for ever: who says something about it means that."""
+to be tried again at once; ``drop``, to be left out; ``dropped``; and ``dropped before``, which a rebuild has tried
+anew. ``time`` is that of the last attempt. An id means one event, for ever: who says something about it means that."""
+WAITING: Final = ("parked", "retry", "drop")
+"""The states in which later events of the entity wait."""
 
 _LOCKED_MAX_S: Final = 30.0
 """How long SQLite waits for others who write."""

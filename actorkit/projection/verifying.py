@@ -1,15 +1,17 @@
 """A verifier: makes the rows of a table anew from the journal, one entity after the other, and compares.
 
-It shares no code with what fills tables but the table's own methods. Rows are compared by shard, where its cursor has
-not moved meanwhile; so nodes may run.
+It reads streams where projections read logs, and folds them itself. With what fills tables it shares only what a table
+declares: its methods, its entity and its columns. Rows are compared by shard, where its cursor has not moved meanwhile;
+so nodes may run.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection
 from itertools import zip_longest
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import sqlalchemy as sa
@@ -20,27 +22,42 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
+from actorkit.persistence.meaning import canonical
 from actorkit.projection.columns import Columns
 from actorkit.projection.events import Sources, cause_of
-from actorkit.projection.kept import CURSOR, LETTER
+from actorkit.projection.kept import CURSOR, LETTER, WAITING
 from actorkit.projection.table import Table
 
 __all__ = ["verify_table"]
 
-_ROUNDS_MAX: Final = 20
 _AGAIN_S: Final = 0.25
 _PAGE: Final = 1_000
 _COMPARED = Gauge("actorkit_verified_entities", "Entities whose rows were compared the last time.", ["table"])
 _WRONG = Gauge("actorkit_verified_differences", "Rows that were not as the journal has them.", ["table"])
+_LEFT_OUT = Gauge("actorkit_verified_left_out", "Entities that were not compared, since an event waits.", ["table"])
+
+
+class _Row(NamedTuple):
+    """A row as it was at one moment."""
+
+    shown: dict[str, Any] | None
+    meaning: Any
+    """The same for 4.5 and 4.50, and for a set in any order."""
 
 
 async def verify_table(
-    store: Store, engine: AsyncEngine, table: type[Table], progress: Callable[[str, int, int], None]
+    store: Store,
+    engine: AsyncEngine,
+    table: type[Table],
+    progress: Callable[[str, int, int], None],
+    *,
+    delay_max_s: float = 5.0,
 ) -> tuple[int, int, list[str]]:
     """How many entities were compared, how many were left out, and what is wrong with which rows.
 
-    Those are left out of which an event was put aside. Shards of which the table lacks something that was there at the
-    beginning, or in which something happens all the time, are looked at again for some seconds, and then named.
+    Those are left out of which an event is put aside; one that was dropped counts as if it had not happened. Shards of
+    which the table lacks something that was there at the beginning, or in which something happens all the time, are
+    looked at again, with pauses of ``delay_max_s`` in all, and then named.
     """
     (entity_type,) = Sources(table, table.handlers, () if table.entity is None else (table.entity,)).types.values()
     columns = Columns(table, engine.dialect.name)
@@ -53,26 +70,29 @@ async def verify_table(
     wrong: list[str] = []
     compared, left_out, total = 0, 0, sum(map(len, streams.values()))
     left = [shard for shard, names in streams.items() if names]
-    for _ in range(_ROUNDS_MAX):
+    for pauses_left in range(math.ceil(delay_max_s / _AGAIN_S), -1, -1):
         for shard in list(left):
-            cursor, aside = await _cursor(engine, table, shard), await _put_aside(engine, table)
+            cursor = await _cursor(engine, table, shard)
+            if cursor < heads[shard]:
+                continue
+            aside, dropped = await _put_aside(engine, table)
             names = [name for name in streams[shard] if name not in aside]
-            expected = [await _made(store, columns, entity_type, name, cursor) for name in names]
+            expected = [await _made(store, columns, entity_type, name, cursor, dropped) for name in names]
             rows = await _rows(engine, columns, [name.partition("/")[2] for name in names])
-            if cursor < heads[shard] or cursor != await _cursor(engine, table, shard):
+            if cursor != await _cursor(engine, table, shard):
                 continue
             left.remove(shard)
             for name, row in zip(names, expected, strict=True):
                 found = rows.get(name.partition("/")[2], [])
                 wrong += [
-                    f"{name}: the table has {has}, and the journal gives {gives}"
-                    for has, gives in zip_longest(found, row)
-                    if has != gives
+                    f"{name}: the table has {has.shown}, and the journal gives {gives.shown}"
+                    for has, gives in zip_longest(found, row, fillvalue=_Row(None, None))
+                    if has.shown != gives.shown and has.meaning != gives.meaning
                 ]
             compared += len(names)
             left_out += len(streams[shard]) - len(names)
             progress("compared", compared + left_out, total)
-        if not left:
+        if not left or not pauses_left:
             break
         await asyncio.sleep(_AGAIN_S)
     wrong += [f"shard {shard} is behind, or has changed all the time: it was not compared" for shard in left]
@@ -80,6 +100,7 @@ async def verify_table(
         store, engine, columns, entity_type.name, {name for some in streams.values() for name in some}
     )
     _COMPARED.labels(table.table_name).set(compared)
+    _LEFT_OUT.labels(table.table_name).set(left_out)
     _WRONG.labels(table.table_name).set(len(wrong))
     return compared, left_out, wrong
 
@@ -99,14 +120,19 @@ async def _without_entity(
 
 
 async def _made(
-    store: Store, columns: Columns, entity_type: EntityType, stream: str, until: int
-) -> list[dict[str, Any]]:
+    store: Store,
+    columns: Columns,
+    entity_type: EntityType,
+    stream: str,
+    until: int,
+    dropped: Collection[tuple[str, int]],
+) -> list[_Row]:
     """The rows that the events up to a position of the shard give: one, or one for each version."""
     id, table = stream.partition("/")[2], columns.row
-    row, rows, after = table(**{table.key_name: id}), list[dict[str, Any]](), 0
+    row, rows, after, exists = table(**{table.key_name: id}), list[_Row](), 0, False
     while page := await store.read_stream(stream, after=after, limit=_PAGE):
         for record in page:
-            if record.position > until or not record.type:
+            if record.position > until or not record.type or (stream, record.sequence) in dropped:
                 continue
             event: Event = entity_type.codec.decode(record.type, record.version, record.payload)
             handler = table.handlers.get(type(event))
@@ -114,18 +140,16 @@ async def _made(
                 continue
             handler.function(*(row, event, cause_of(record)) if handler.wants_cause else (row, event))
             columns.in_utc(row)
-            if table.version_name is None:
-                rows.clear()
-            else:
+            exists = True
+            if table.version_name is not None:
                 setattr(row, table.version_name, record.sequence)
-            rows.append(_comparable(row))
+                rows.append(_comparable(row))
         after = page[-1].sequence
-    return rows
+    return [_comparable(row)] if exists and not rows else rows
 
 
-def _comparable(row: Table) -> dict[str, Any]:
-    plain: dict[str, Any] = msgspec.to_builtins(row, str_keys=True)
-    return plain
+def _comparable(row: Table) -> _Row:
+    return _Row(msgspec.to_builtins(row, str_keys=True), canonical(msgspec.structs.astuple(row)))
 
 
 async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
@@ -134,8 +158,8 @@ async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
         return (await db.execute(sa.select(CURSOR.c.position).where(own))).scalar() or 0
 
 
-async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[str, list[dict[str, Any]]]:
-    found: dict[str, list[dict[str, Any]]] = {}
+async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[str, list[_Row]]:
+    found: dict[str, list[_Row]] = {}
     async with engine.connect() as db:
         for begin in range(0, len(ids), _PAGE):
             some = sa.select(columns.sql).where(columns.key.in_(ids[begin : begin + _PAGE]))
@@ -144,7 +168,12 @@ async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[s
     return found
 
 
-async def _put_aside(engine: AsyncEngine, table: type[Table]) -> set[str]:
+async def _put_aside(engine: AsyncEngine, table: type[Table]) -> tuple[set[str], set[tuple[str, int]]]:
+    """Entities of which an event waits, and the events that were dropped."""
     own = sa.and_(LETTER.c.name == table.table_name, LETTER.c.version == table.table_version)
     async with engine.connect() as db:
-        return {stream.decode() for stream in (await db.execute(sa.select(LETTER.c.stream).where(own))).scalars()}
+        letters = (await db.execute(sa.select(LETTER.c.stream, LETTER.c.sequence, LETTER.c.state).where(own))).all()
+    return (
+        {letter.stream.decode() for letter in letters if letter.state in WAITING},
+        {(letter.stream.decode(), letter.sequence) for letter in letters if letter.state == "dropped"},
+    )

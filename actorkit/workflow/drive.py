@@ -85,6 +85,7 @@ _SHOWN_TRIES: Final = 3
 """A step that was tried so often is shown as such in the table of runs."""
 
 _NEVER: Final = 1 << 62
+_OWN_CODE: Final = __file__.removesuffix("workflow/drive.py")
 
 _handlers: Final = entity_type_of(History).handlers
 _codec: Final = entity_type_of(History).codec
@@ -562,6 +563,8 @@ class Drive:
                 hint="run.again(...) begins a new one",
             )
         step = next(iter(execution.open.values()), None)
+        if "refusal" in more or (step is None and phase == Phase.HELD):
+            step = execution.last_step
         more.setdefault("step", "" if step is None else step.label)
         encoded = encode_outcomes(outcomes) if outcomes else b""
         advance = Advance(
@@ -647,7 +650,7 @@ async def _within(timeout_s: float, function: Awaitable[object]) -> object:
 
 
 def _text_of(error: BaseException) -> str:
-    """What went wrong, and where."""
-    frames = extract_tb(error.__traceback__)
+    """Says what went wrong, and where outside of actorkit."""
+    frames = [frame for frame in extract_tb(error.__traceback__) if not frame.filename.startswith(_OWN_CODE)]
     where = f", at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
     return f"{type(error).__name__}: {error}{where}"[:_TEXT_MAX_CHARS]

@@ -245,6 +245,8 @@ class Execution(Follower):
         self.committed_after = 0
         """The number of outcomes that it was told before that."""
         self.ending: Ending | None = None
+        self.last_step: Step[Any] | None = None
+        """The step that the body has heard of last, or has waited for when it was cut off; no undo."""
         self.not_undone: list[tuple[str, str]] = []
         """Steps that could not be undone, each with the reason."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
@@ -278,6 +280,7 @@ class Execution(Follower):
         self.told += 1
         loop.now_us = max(loop.now_us, outcome.at_us)
         repeatable = False
+        step: Step[Any] | None = None
         if outcome.name == TIME:
             if not loop.pass_time():
                 raise Unfit("the code does not sleep where it slept before")
@@ -289,6 +292,8 @@ class Execution(Follower):
                 raise Unfit(self._unfit(outcome, step))
             repeatable = step.is_repeatable(outcome)
             self._settle(step, outcome)
+        if not self._main.done():
+            self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
             self.rests_on = self.told
         self._turn()

@@ -383,7 +383,10 @@ class History(
     @query
     def status(self) -> Status:
         state = self.state
-        return Status(state.phase, state.why, {name: about.hex() for name, about in state.waits})
+        why = state.why
+        if state.phase == Phase.HELD and not all(signal.name for signal in state.signals):
+            why += "; it was cancelled, and hears of that once its code lets it go on"
+        return Status(state.phase, why, {name: about.hex() for name, about in state.waits})
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:

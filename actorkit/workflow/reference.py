@@ -102,7 +102,10 @@ class RunReference(Generic[P, R]):
         return self._target.listen(self._pid, after + 1)
 
     def cancel(self) -> Coroutine[Any, Any, None]:
-        """Has the run end, with what it had done undone. Raises ``Rejected`` if it has ended, or has committed."""
+        """Has the run end, with what it had done undone. Raises ``Rejected`` if it has ended, or has committed.
+
+        One that is held stays so, and hears of this once its code lets it go on.
+        """
         return self._call("cancel")
 
     def status(self) -> Coroutine[Any, Any, Status]:

@@ -118,7 +118,7 @@ class Runner:
         return len(self._drives)
 
     def tell(self, pid: PersistenceId, command: str) -> asyncio.Future[Any]:
-        """Calls a command of a run, of whose workflow this program need not know."""
+        """Calls a command or query of a run, of whose workflow this program need not know."""
         return self.region.begin(Call(self.region, pid, _handlers[command], ()))
 
     # ------------------------------------------------------------------------------------------------ what is to go on

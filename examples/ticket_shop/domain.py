@@ -193,6 +193,8 @@ class Order(PersistentActor[OrderState, Placed], name="order"):
         """Stores the order and starts its purchase: both, or neither. The same order again changes nothing."""
         if not basket.seats:
             raise Rejected("choose a seat first")
+        if unknown := sorted(set(basket.seats) - set(HALL)):
+            raise Rejected(f"there is no seat {unknown[0]!r}")
         if self.state.basket is None:
             self.emit(Placed(basket))
             self.send(self.get(purchase, self.entity_id).start(basket, card))

@@ -14,7 +14,8 @@ from typing import Annotated
 from fastapi import Body, Depends, FastAPI, Request
 from fastapi.responses import FileResponse, JSONResponse
 
-from actorkit import ActorSystem, CallError, Rejected
+from actorkit import ActorkitError, ActorSystem
+from actorkit.problems import Problem
 from examples.ticket_shop.domain import HALL, Approval, Basket, Holder, Order, Seat, purchase
 
 __all__ = ["app"]
@@ -41,10 +42,11 @@ System = Annotated[ActorSystem, Depends(_system)]
 Text = Annotated[str, Body(embed=True, min_length=1)]
 
 
-@app.exception_handler(CallError)
+@app.exception_handler(ActorkitError)
 async def refuse(_: Request, error: Exception) -> JSONResponse:
-    """An entity or a run has said no (409), or it is not known whether it has heard (503): then ask again."""
-    return JSONResponse({"detail": str(error)}, 409 if isinstance(error, Rejected) else 503)
+    """An entity or a run has said no (409), an id is none (400), or it has not answered: then ask again."""
+    problem = Problem.of(error)
+    return JSONResponse({"detail": problem.detail}, problem.status, problem.headers)
 
 
 @app.get("/")

@@ -7,7 +7,7 @@ request again is the same transfer, and waits for its end, too.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -15,10 +15,12 @@ from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Handler
 from msgspec import Meta, Struct
 
 from actorkit import ActorSystem, CallError, Overloaded, Rejected, Unavailable
 from actorkit.errors import JournalError
+from actorkit.operations.access import is_foreign_page
 from examples.wallet.audit import Audit
 from examples.wallet.domain import Account, Wallet, Way, transfer
 
@@ -65,7 +67,7 @@ def to_amount(cents: int) -> str:
 
 def application(system: ActorSystem) -> web.Application:
     """One node. All that have the same journal are one service, and any of them answers for every wallet."""
-    app = web.Application(middlewares=[answer_errors], client_max_size=4096)
+    app = web.Application(middlewares=[refuse_other_sites, answer_errors], client_max_size=4096)
     app[SYSTEM], app[AUDIT] = system, Audit(system)
     app.add_routes(routes)
     app.cleanup_ctx.append(run_system)
@@ -161,9 +163,15 @@ def answer(value: Any, *, status: int = 200) -> web.Response:
 
 
 @web.middleware
-async def answer_errors(
-    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-) -> web.StreamResponse:
+async def refuse_other_sites(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """The example asks nobody who they are, and listens on loopback: no page in a browser here is to move money."""
+    if is_foreign_page(request.host, request.headers.get("Origin")):
+        return answer({"error": "forbidden", "detail": "pages of other sites are not answered"}, status=403)
+    return await handler(request)
+
+
+@web.middleware
+async def answer_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Every call ends in one of these ways. After all but the first two the same request again is the way on."""
     try:
         return await handler(request)

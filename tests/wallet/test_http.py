@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from tests.wallet.nodes import Node, node
@@ -89,3 +90,11 @@ async def test_the_audit_adds_up_at_every_moment_while_money_moves(wallet: Node)
     }
     assert any(audit.body["in_transfers"] != "0.00" for audit in audits)
     assert (await wallet.get("/transfers")).body["phases"]["done"] == 300
+
+
+async def test_a_page_of_another_site_moves_no_money(wallet: Node) -> None:
+    asked = {"transaction_id": "t-1", "payer": "ann", "payee": "eve", "amount": "1"}
+    headers = {"Origin": "https://evil.example"}
+    async with aiohttp.request("POST", f"{wallet.base}/transfers", json=asked, headers=headers) as response:
+        assert response.status == 403
+    assert await wallet.balance("ann") == "100.00"
