@@ -157,9 +157,9 @@ def owing_refusal(append: Append, *, payload_max_bytes: int) -> str | None:
         return "a key needs a record: give an outcome with it"
     if len(sends) > _SENDS_MAX:
         return f"there are {len(sends)} messages: an append sends at most {_SENDS_MAX}"
-    for target, call in sends:
-        if len(call) > payload_max_bytes:
-            return f"the message to {target} has {len(call)} bytes: at most {payload_max_bytes} are stored"
+    for sending in sends:
+        if (size_bytes := len(sending.call)) > payload_max_bytes:
+            return f"the message to {sending.target} has {size_bytes} bytes: at most {payload_max_bytes} are stored"
     for name, at_us, call in append.reminders:
         if at_us < 0:
             return f"the reminder {name!r} is due before 1970"

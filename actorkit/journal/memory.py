@@ -182,7 +182,7 @@ class MemoryJournal:
         if leaves_record(append):
             self._record(append)
         head = len(self._shards[append.shard].log)
-        new_lanes = {target for target, _ in append.sends if self._find((append.stream, target, True)) is None}
+        new_lanes = {each.target for each in append.sends if self._find((append.stream, each.target, True)) is None}
         self._owe(append, head)
         if append.run is not None:
             self._note(append, append.run)
@@ -307,7 +307,7 @@ class MemoryJournal:
 
     def _settle(self, append: Append, settles: Settlement) -> bool:
         """Deletes what the append handles; false: it is not there."""
-        sender, number, name, refusal = settles
+        sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
         row = (sender, append.stream, True) if name is None else (sender, name, False)
         due = self._find(row)
         if due is None or number not in due.calls:
@@ -327,7 +327,8 @@ class MemoryJournal:
         shard, stream = append.shard, append.stream
         for name, at_us, call in append.reminders:
             self._set_due((stream, name, False), _Due(shard, at_us, {at_us: call}) if at_us else None)
-        for index, (target, call) in enumerate(append.sends):
+        for index, sending in enumerate(append.sends):
+            target, call = sending.target, sending.call
             due = self._find((stream, target, True))
             if due is None:
                 due = _Due(shard, append.time_us, {})

@@ -235,7 +235,7 @@ class _Plan:
     def _settle(self, n: int, append: Append) -> bool:
         settles, stream = append.settles, append.stream
         assert settles is not None
-        sender, number, name, refusal = settles
+        sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
         lane = name is None
         other = stream if name is None else name
         there = self._there.setdefault((lane, sender, other), {})
@@ -258,7 +258,8 @@ class _Plan:
             self._there[False, append.stream, name] = {at_us: bool(at_us)}
             owed.append((n, "remind" if at_us else "forget", shard, stream, name.encode(), None, at_us, call))
         number = head << NUMBER_BITS
-        for target, call in append.sends:
+        for sending in append.sends:
+            target, call = sending.target, sending.call
             self._there.setdefault((True, append.stream, target), {})[number] = True
             owed.append((n, "send", shard, stream, target.encode(), number, append.time_us, call))
             number += 1

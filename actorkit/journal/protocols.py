@@ -98,7 +98,7 @@ class NewEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     payload: bytes
 
 
-class Sending(NamedTuple):
+class Sending(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A message that an append owes to a stream: it is delivered until that stream's append settles it.
 
     Its number is ``position of the append's last record << 12 | index in Append.sends``, so numbers of a lane grow.
@@ -120,7 +120,7 @@ class Reminder(NamedTuple):
     """The call that the stream is to handle then; opaque to the store."""
 
 
-class Settlement(NamedTuple):
+class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The message or reminder that an append handles, and whose row it deletes. No row, no append."""
 
     sender: str

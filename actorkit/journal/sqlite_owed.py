@@ -85,7 +85,7 @@ class Owed:
             for reminder in append.reminders:
                 wanted.setdefault((0, stream, reminder[0]), _NONE)
             for sending in append.sends:
-                wanted.setdefault((1, stream, sending[0]), _NONE)
+                wanted.setdefault((1, stream, sending.target), _NONE)
             for lane in append.lanes:
                 wanted.setdefault((1, stream, lane[0]), _NONE)
         lanes, names = self._lanes, list(wanted)
@@ -142,7 +142,8 @@ class Owed:
             if at_us:
                 lanes[name] = _Lane({at_us: call}, shard, at_us, 0, 0, 0)
         number, first_in_lanes = position << NUMBER_BITS, bool(append.sends)
-        for target, call in append.sends:
+        for sending in append.sends:
+            target, call = sending.target, sending.call
             name = (1, stream, target)
             lane = lanes.get(name)
             if lane is None:
@@ -194,7 +195,7 @@ class Owed:
 
 def _settled(stream: str, settles: Settlement) -> tuple[_Name, int]:
     """Returns the lane or reminder that the stream settles, and the number of the message there."""
-    sender, number, name, _ = settles
+    sender, number, name = settles.sender, settles.number, settles.name
     return ((1, sender, stream) if name is None else (0, sender, name)), number
 
 

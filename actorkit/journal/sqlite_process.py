@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 from collections import deque
@@ -48,6 +49,7 @@ limit."""
 _MAIN = "import sys; sys.path[:] = sys.argv[2:]; from actorkit.journal.sqlite_process_main import main; main()"
 """It imports from where the process that it serves does, and from nowhere else (as ``-m`` would, from the current
 directory)."""
+_SENT_AT_ONCE_BYTES = 1 << 20
 _answers = msgspec.msgpack.Decoder(Receipt)
 _log = structlog.get_logger("actorkit.journal")
 
@@ -106,6 +108,10 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._input = cast("asyncio.WriteTransport", transport.get_pipe_transport(0))
         # Each batch leaves at once: uvloop would keep it until this turn of the loop has done everything else.
         self._input.set_write_buffer_limits(high=0)
+        # And whole: for what the system has no room for, the process would wait until the loop comes round again.
+        if (connection := self._input.get_extra_info("socket")) is not None:
+            with suppress(OSError):
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SENT_AT_ONCE_BYTES)
         try:
             async with asyncio.timeout(_START_MAX_S + self._settings.busy_timeout_s):
                 opened: asyncio.Future[Receipt] = self._loop.create_future()

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import repeat
+from functools import partial
+from itertools import accumulate, repeat
 from typing import TypeAlias
 
 import structlog
@@ -72,6 +74,7 @@ class GroupCommit:
         self._settings = settings
         self._queue: list[Append] = []
         self._queue_settled: list[Settled] = []
+        self._queue_sizes: list[int] = []
         self._queue_bytes = 0
         self._start_scheduled = False
         self._in_flight: list[_Batch] = []
@@ -117,7 +120,8 @@ class GroupCommit:
         if self._stopped is not None:
             raise self._stopped.with_traceback(None)
         queue = self._queue
-        size_bytes = self._queue_bytes + append_bytes(append)
+        own_bytes = append_bytes(append)
+        size_bytes = self._queue_bytes + own_bytes
         settings = self._settings
         if len(queue) >= settings.queue_max_appends:
             raise Overloaded("the journal writer's queue of appends", limit=settings.queue_max_appends)
@@ -125,6 +129,7 @@ class GroupCommit:
             raise Overloaded("the journal writer's queue of bytes", limit=settings.queue_max_bytes)
         queue.append(append)
         self._queue_settled.append(settled)
+        self._queue_sizes.append(own_bytes)
         self._queue_bytes = size_bytes
         if len(queue) >= self._start_from and not self._start_scheduled:
             self._start_scheduled = True
@@ -165,7 +170,7 @@ class GroupCommit:
         batch.timer = loop.call_later(self._settings.append_timeout_s, self._timed_out, batch)
         self._in_flight.append(batch)
         self._look_ahead()
-        batch.task.add_done_callback(lambda task: self._landed(batch, task))
+        batch.task.add_done_callback(partial(self._landed, batch))
 
     def _look_ahead(self) -> None:
         """Something was sent, or has landed: when may the next batch start?"""
@@ -184,21 +189,11 @@ class GroupCommit:
         # Not more than half of what is outstanding, the batch before this one included: while one half is committed,
         # the loop answers the other half and handles the commands that follow. In one batch they would wait in turns.
         most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._landed_appends + 1) // 2))
-        if queued <= most and self._queue_bytes <= settings.batch_max_bytes:
-            batch = _Batch(self._queue, self._queue_settled, self._queue_bytes)
-            self._queue, self._queue_settled, self._queue_bytes = [], [], 0
-            return batch
-        size_bytes = append_bytes(self._queue[0])
-        count = 1
-        for append in self._queue[1:most]:
-            more_bytes = append_bytes(append)
-            if size_bytes + more_bytes > settings.batch_max_bytes:
-                break
-            size_bytes += more_bytes
-            count += 1
-        batch = _Batch(self._queue[:count], self._queue_settled[:count], size_bytes)
-        del self._queue[:count], self._queue_settled[:count]
-        self._queue_bytes -= size_bytes
+        sums = list(accumulate(self._queue_sizes[:most]))
+        count = max(bisect_right(sums, settings.batch_max_bytes), 1)
+        batch = _Batch(self._queue[:count], self._queue_settled[:count], sums[count - 1])
+        del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
+        self._queue_bytes -= batch.size_bytes
         return batch
 
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:

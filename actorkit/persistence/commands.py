@@ -186,7 +186,7 @@ class EntityReference:
                 f"a reference to {self._pid.type} has only its commands and queries "
                 f"({', '.join(sorted(self._handlers))}), not {name!r}"
             )
-        method: Method[..., Any] = Method(self._target, self._pid, handler, made=self._made)
+        method: Method[..., Any] = Method(self._target, self._pid, handler, None, None, self._made)
         self.__dict__[name] = method
         return method
 

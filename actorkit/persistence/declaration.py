@@ -151,8 +151,8 @@ def _nothing(*_: object) -> None:
 
 def entity_type_of(cls: type[Any]) -> EntityType:
     """The declaration of a concrete persistent actor. Raises ``DeclarationError`` for any other class."""
-    declared: EntityType | None = getattr(cls, "__dict__", {}).get("entity_type")
-    if declared is None:
+    declared: EntityType | None = getattr(cls, "entity_type", None)
+    if not isinstance(declared, EntityType) or declared.cls is not cls:
         name = getattr(cls, "__qualname__", repr(cls))
         raise DeclarationError(
             f"{name} is no persistent actor that could be addressed: it needs its state and events, as in "

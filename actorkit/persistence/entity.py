@@ -303,7 +303,7 @@ class Entity:
         if refusal is None:
             events = tuple(turn.events)
             if turn.sends is not None or turn.reminders is not None:
-                sends, reminders = tuple(turn.sends or ()), tuple((turn.reminders or {}).values())
+                sends, reminders = tuple(turn.sends or ()), tuple(turn.reminders.values() if turn.reminders else ())
                 if not events:
                     events = (NO_EVENT,)
                     self.sequence += 1
@@ -314,7 +314,7 @@ class Entity:
             if settles is None and (events or call.key is not None):
                 outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
         elif settles is not None:
-            settles = settles._replace(refusal=encode_rejection(b"", refusal))
+            settles = msgspec.structs.replace(settles, refusal=encode_rejection(b"", refusal))
         elif call.key is not None and refusal.remembered:
             outcome = encode_rejection(call.digest, refusal)
         if outcome is None and settles is None and turn.note is None:

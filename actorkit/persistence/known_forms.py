@@ -82,7 +82,7 @@ class KnownForms:
                 written = name, event.event_downcaster[0]
                 self.lowered[entity_type.name, name] = [form.form for form in stored if form[1:3] == written]
         if unstored:
-            self.unstored[entity_type.name] = unstored
+            self.unstored[entity_type.name] = dict(sorted(unstored.items(), key=lambda each: each[1].version != _SENT))
 
     def check_lowered(self, entity_type: str, events: Iterable[NewEvent]) -> None:
         """Raises ``DeclarationError`` where releases that know no later version than an event is stored in would read a
@@ -101,8 +101,13 @@ class KnownForms:
         unstored = self.unstored.get(entity_type)
         if unstored is None or not events:
             return ()
-        names = {event.type for event in events}
-        return tuple([form for name, form in unstored.items() if name in names or form.version == _SENT])
+        # Where one kind of event is rare, every command comes here. The forms of methods are the first ones.
+        forms = {event.type: unstored[event.type] for event in events if event.type in unstored}
+        for name, form in unstored.items():
+            if form.version != _SENT:
+                break
+            forms[name] = form
+        return tuple(forms.values())
 
     def are_stored(self, append: Append) -> None:
         """The append is stored, and its forms with it."""

@@ -134,7 +134,8 @@ class Courier:
         """An append is stored with messages, reminders, or the time at which a lane is to be tried again."""
         due_us, under_way, sender = _NEVER_US, self._under_way, append.stream
         waiting = self._waiting.setdefault(append.shard, {})
-        for number, (target, call) in enumerate(append.sends, result.position << NUMBER_BITS):
+        for number, sending in enumerate(append.sends, result.position << NUMBER_BITS):
+            target, call = sending.target, sending.call
             lane = sender, target
             count = waiting.get(lane, 0)
             if count or len(waiting) < _LANES_MAX:
@@ -270,7 +271,8 @@ class Courier:
             PersistenceId.parse(target),
             DELIVERY,
             (due.stream, None if due.lane else due.name, due.calls),
-            deadline_s=self._settings.delivery_deadline_s,
+            None,
+            self._settings.delivery_deadline_s,
         )
         # What was tried before may still be under way at its receiver.
         call.attempt = 1 + (due.tries > 0)

@@ -137,7 +137,7 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def sent(self) -> tuple[Call[Any], ...]:
         """The calls that others are to handle, in order."""
-        return () if self.turn.ending else tuple(self._made(call) for _, call in self.turn.sends or ())
+        return () if self.turn.ending else tuple(self._made(each.call) for each in self.turn.sends or ())
 
     @property
     def reminded(self) -> tuple[Reminded, ...]:

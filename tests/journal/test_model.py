@@ -11,6 +11,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -93,11 +94,11 @@ class Model:
             log.append((*last[:3], append.key))
         self.sequences[append.stream] = sequence
         self.owe(append, len(log))
-        lengths = {len(self.messages[append.stream, target]) for target, _ in append.sends}
+        lengths = {len(self.messages[append.stream, each.target]) for each in append.sends}
         return Appended(len(log), first_in_lanes=lengths == {1})
 
     def settle(self, append: Append, settles: Settlement) -> bool:
-        sender, number, name, refusal = settles
+        sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
         if name is None:
             call = self.messages.get((sender, append.stream), {}).pop(number, None)
         else:
@@ -121,7 +122,8 @@ class Model:
             self.reminders.pop((stream, name), None)
             if at_us:
                 self.reminders[stream, name] = at_us, call
-        for index, (target, call) in enumerate(append.sends):
+        for index, sending in enumerate(append.sends):
+            target, call = sending.target, sending.call
             number = position * 4096 + index
             self.messages.setdefault((stream, target), {})[number] = call
             self.lanes.setdefault((stream, target), (append.time_us, 0))
@@ -306,7 +308,7 @@ def settlement(model: Model, stream: str, which: int, refuses: bool) -> Settleme
         at_us, _ = model.reminders.get((stream, name), (1, b""))
         return Settlement(stream, at_us if which > -3 else 1, name, refusal)
     sent = [settles for target, settles in model.sent if target == stream]
-    return sent[-1 - which % len(sent)]._replace(refusal=refusal) if sent else None
+    return msgspec.structs.replace(sent[-1 - which % len(sent)], refusal=refusal) if sent else None
 
 
 async def compare_contents(model: Model, store: Store) -> None:
