@@ -217,7 +217,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """What the table of runs says of the stream from now on; ``None``: what it said before, if anything."""
 
 
-class Appended(msgspec.Struct, frozen=True, gc=False):
+class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Stored and durable. ``position`` is that of the append's last record in its shard's log, or the newest record's
     there where the append has left none."""
 

@@ -70,6 +70,8 @@ class GroupCommit:
         self.appends = 0
         self.bytes = 0
         self.commit_last_s = 0.0
+        self.has_room = settings.queue_max_appends > 0
+        """True if the next append, if it is as large as those that wait, will be taken."""
         self._journal = journal
         self._settings = settings
         self._queue: list[Append] = []
@@ -100,15 +102,6 @@ class GroupCommit:
         """The number of appends that wait for the next commits."""
         return len(self._queue)
 
-    @property
-    def has_room(self) -> bool:
-        """True if the next append, if it is as large as those that wait, will be taken."""
-        queued, settings = len(self._queue), self._settings
-        if not queued:
-            return settings.queue_max_appends > 0
-        size_bytes = self._queue_bytes + self._queue_bytes // queued
-        return queued < settings.queue_max_appends and size_bytes <= settings.queue_max_bytes
-
     def submit(self, append: Append, settled: Settled) -> None:
         """Queues an append; ``settled`` is called exactly once, in a later turn of the loop.
 
@@ -119,19 +112,19 @@ class GroupCommit:
         """
         if self._stopped is not None:
             raise self._stopped.with_traceback(None)
-        queue = self._queue
-        own_bytes = append_bytes(append)
-        size_bytes = self._queue_bytes + own_bytes
-        settings = self._settings
-        if len(queue) >= settings.queue_max_appends:
+        own_bytes, settings = append_bytes(append), self._settings
+        queued, size_bytes = len(self._queue) + 1, self._queue_bytes + own_bytes
+        if queued > settings.queue_max_appends:
             raise Overloaded("the journal writer's queue of appends", limit=settings.queue_max_appends)
-        if size_bytes > settings.queue_max_bytes and queue:
+        if size_bytes > settings.queue_max_bytes and queued > 1:
             raise Overloaded("the journal writer's queue of bytes", limit=settings.queue_max_bytes)
-        queue.append(append)
+        self._queue.append(append)
         self._queue_settled.append(settled)
         self._queue_sizes.append(own_bytes)
         self._queue_bytes = size_bytes
-        if len(queue) >= self._start_from and not self._start_scheduled:
+        if queued == settings.queue_max_appends or 2 * size_bytes > settings.queue_max_bytes:
+            self._measure_room()
+        if queued >= self._start_from and not self._start_scheduled:
             self._start_scheduled = True
             asyncio.get_running_loop().call_soon(self._start)
 
@@ -194,7 +187,13 @@ class GroupCommit:
         batch = _Batch(self._queue[:count], self._queue_settled[:count], sums[count - 1])
         del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
+        self._measure_room()
         return batch
+
+    def _measure_room(self) -> None:
+        queued, settings = len(self._queue), self._settings
+        size_bytes = self._queue_bytes + self._queue_bytes // max(queued, 1)
+        self.has_room = queued < settings.queue_max_appends and size_bytes <= settings.queue_max_bytes
 
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
         """The store has answered, or the call was given up."""

@@ -7,8 +7,8 @@ from collections.abc import Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
-from actorkit import logs
 from actorkit.errors import DeclarationError
+from actorkit.logs import here
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.deciding import Decider, Turn
 from actorkit.persistence.declaration import EntityType, state_and_events
@@ -87,7 +87,7 @@ class PersistentActor(Generic[S, E]):
 
         They come from here, and from nowhere else, so that what a handler does can be repeated.
         """
-        turn = logs.here.turn
+        turn = here.turn
         if type(turn) is not Turn or turn.entity is not self._entity:
             raise RuntimeError(
                 f"no handler of {self._entity.pid} is in progress here: events, messages, reminders, time and ids are "

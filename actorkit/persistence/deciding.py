@@ -239,8 +239,10 @@ class Turn(msgspec.Struct, eq=False):
             if self.ending is None:
                 # Its caller gets what it would get at another node, or if the command came again.
                 encoding = call.handler.signature.reply
-                keep = encoding.store if call.handler.kind == "command" else encoding.keep
-                self.encoded, self.reply = keep(reply, "its reply")
+                if call.handler.kind == "command":
+                    self.encoded, self.reply = encoding.store(reply, "its reply")
+                else:
+                    self.encoded, self.reply = encoding.keep(reply, "its reply")
         except (Rejected, Overloaded) as refusal:
             # Where it was raised is nobody's business, and would keep all that the handler had at hand.
             refusal.__traceback__ = refusal.__context__ = refusal.__cause__ = None

@@ -53,6 +53,7 @@ class EntityType:
         self.handlers = _handlers(cls, namespace)
         self.published = _published(cls, namespace)
         self._apply: dict[type[Event], Callable[[Any, Any], None]] = dict(state.appliers)
+        self._emitted = {event: (event.event_name, event.event_version, self._apply[event]) for event in events}
         self._known = {
             (event.event_name, event.event_version): (self.codec.decoder_of(event), apply)
             for event, apply in self._apply.items()
@@ -66,16 +67,17 @@ class EntityType:
         Raises ``DeclarationError``.
         """
         cls = type(event)
-        if cls not in self.events:
+        known = self._emitted.get(cls)
+        if known is None:
             raise DeclarationError(
                 f"{self.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
                 "PersistentActor[State, Events]"
             )
+        name, version, apply = known
         payload, stored = self.codec.encode(event)
-        version = cls.event_version
         if cls.event_downcaster is not None:
             version, payload, stored = self.codec.lower(stored, payload)
-        return NewEvent(cls.event_name, version, payload), stored, self._apply[cls]
+        return NewEvent(name, version, payload), stored, apply
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:

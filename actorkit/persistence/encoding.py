@@ -13,9 +13,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from itertools import product
-from math import prod
-from operator import attrgetter
 from typing import Annotated, Any, Final, Union, get_args, get_origin
 from uuid import UUID
 
@@ -28,11 +25,11 @@ __all__ = [
     "CONTENT_MAX_BYTES",
     "UNDECODABLE",
     "Encoding",
+    "are_plain",
     "check_size",
     "encoder_of",
     "is_value",
     "plain_fields",
-    "surely_kept",
 ]
 
 CONTENT_MAX_BYTES: Final = 1_000_000
@@ -63,7 +60,6 @@ _EXACT: Final = (
 )
 """Whatever equals a value of these may as well be it."""
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
-_COMBINATIONS_MAX: Final = 64
 _SMALL_MAX: Final = 10_000
 """Characters or bytes of a value that is not measured."""
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
@@ -102,6 +98,8 @@ class Encoding:
         """True if some of its bytes mean something only by the declaration: another release could take them for
         something else."""
         self._exact = _classes_kept_exactly(msgspec.inspect.type_info(declared))
+        self._atoms = self._exact & _IMMUTABLE
+        """Those that are no records: whatever of them can be encoded is itself."""
         self.is_value = is_value(declared)
         self.is_plain = _test_for_plain(declared)
         """True only of values that are immutable and surely come back as they are."""
@@ -117,7 +115,7 @@ class Encoding:
         """
         try:
             data = self.encode(value)
-            kept = self.decode(data)
+            kept = value if type(value) in self._atoms else self.decode(data)
         except _UNFIT as error:
             raise TypeError(_blamed(value, name, error)) from error
         if len(data) > CONTENT_MAX_BYTES:
@@ -258,28 +256,10 @@ def _unfit_parts(value: Any) -> Iterator[tuple[str, Any]]:
 def _test_for_plain(declared: Any) -> Callable[[Any], bool]:
     info = msgspec.inspect.type_info(declared)
     if isinstance(info, msgspec.inspect.StructType) and is_value(declared):
-        return _test_for_plain_records(info.cls, [field.name for field in info.fields], plain_fields(info))
-    classes = _plain_classes(info)
-
-    def is_plain(value: Any) -> bool:
-        return type(value) in classes and surely_kept((value,))
-
-    return is_plain
-
-
-def _test_for_plain_records(
-    cls: type[Any], names: Sequence[str], classes: frozenset[tuple[type[Any], ...]]
-) -> Callable[[Any], bool]:
-    # Two more, since with a single name it would give the value alone.
-    fields = attrgetter(*names, "__class__", "__class__")
-
-    def is_plain(value: Any) -> bool:
-        if type(value) is not cls:
-            return False
-        values = fields(value)[:-2]
-        return tuple(map(type, values)) in classes and surely_kept(values)
-
-    return is_plain
+        cls, fields = info.cls, plain_fields(info)
+        return lambda value: type(value) is cls and are_plain(msgspec.structs.astuple(value), fields)
+    classes = (_plain_classes(info),)
+    return lambda value: are_plain((value,), classes)
 
 
 def _classes_kept_exactly(info: msgspec.inspect.Type) -> frozenset[type[Any]]:
@@ -294,12 +274,9 @@ def _is_exact(info: msgspec.inspect.Type) -> bool:
     return all(isinstance(part, _EXACT) for part in parts)
 
 
-def plain_fields(record: Any) -> frozenset[tuple[type[Any], ...]]:
-    """The combinations of classes that the fields of plain records have; where there would be many of them, none."""
-    classes = [_plain_classes(field.type) for field in record.fields]
-    if prod(map(len, classes)) > _COMBINATIONS_MAX:
-        return frozenset()
-    return frozenset(product(*classes))
+def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
+    """The classes that each field of a plain record may have."""
+    return tuple(_plain_classes(field.type) for field in record.fields)
 
 
 def _plain_classes(info: msgspec.inspect.Type) -> frozenset[type[Any]]:
@@ -312,11 +289,15 @@ def _plain_classes(info: msgspec.inspect.Type) -> frozenset[type[Any]]:
     return frozenset() if known is None or info != type(info)() else frozenset((known,))
 
 
-def surely_kept(values: tuple[Any, ...]) -> bool:
-    """True if numbers fit in 64 bits, text is UTF-8, moments are UTC or without a zone and nothing is large; where that
-    is not plain, encoding will tell."""
+def are_plain(values: tuple[Any, ...], classes: Sequence[frozenset[type[Any]]]) -> bool:
+    """True if each value has one of its classes, numbers fit in 64 bits, text is UTF-8, moments are UTC or without a
+    zone and nothing is large; where that is not plain, encoding will tell."""
+    place = 0
     for value in values:
         cls = type(value)  # pyright: ignore[reportUnknownVariableType]
+        if cls not in classes[place]:
+            return False
+        place += 1  # noqa: SIM113 - every call passes here, and enumerate takes as long as the rest
         if cls is int:
             if not _INT_MIN <= value <= _INT_MAX:
                 return False

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 import structlog
 
-from actorkit import logs
 from actorkit.errors import (
     AppendUncertain,
     CallError,
@@ -42,6 +41,7 @@ from actorkit.journal.protocols import (
     Reminder,
     Sending,
 )
+from actorkit.logs import here
 from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import Turn, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
@@ -193,7 +193,7 @@ class Entity:
     def now_us(self) -> int:
         """The entity's time: never less than that of its last event."""
         wall_us = self.services.clock.wall_us()
-        return max(self.time_us, wall_us)
+        return wall_us if wall_us > self.time_us else self.time_us  # noqa: FURB136 - max takes five times as long
 
     def decide(self, call: Call[Any]) -> bool:
         """Handles a call that is surely no repetition. False: this activation has ended."""
@@ -222,7 +222,7 @@ class Entity:
 
     def _take_turn(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> bool:
         """``caller`` gets the answer, unless something else is to happen ``then``."""
-        logs.here.turn = turn
+        here.turn = turn
         try:
             turn.run(self.actor)
             self._conclude(turn, caller, then)
@@ -237,7 +237,7 @@ class Entity:
             caller.future.add_done_callback(lambda future: future.cancelled() or future.exception())
             raise
         finally:
-            logs.here.turn = None
+            here.turn = None
         return not self.ended
 
     # -------------------------------------------------------------------------------------------------------- conclude
@@ -256,11 +256,10 @@ class Entity:
             self._fail(turn, caller, ending)
             return
         try:
-            append = self._append(turn, epoch)
+            append = self._append(turn, epoch, ending)
             # A message that is refused has been handled all the same.
             told = ending if turn.settles is None else None
-            answer = Answer(caller, turn.reply, told, epoch, self.sequence, append, append is None)
-            answer.then = then
+            answer = Answer(caller, turn.reply, told, epoch, self.sequence, append, append is None, then)
             if append is not None and append.events:
                 self._note_state(answer, append)
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
@@ -291,10 +290,9 @@ class Entity:
         self._hold(Answer(caller, None, ending, self.shard.epoch, self.sequence, durable=True))
         self.end(doubt=False)
 
-    def _append(self, turn: Turn, epoch: int) -> Append | None:
+    def _append(self, turn: Turn, epoch: int, refusal: Rejected | None) -> Append | None:
         """Returns what is to be stored of a turn, if anything."""
         call, settles = turn.call, turn.settles
-        refusal = turn.ending if isinstance(turn.ending, Rejected) else None
         events: tuple[NewEvent, ...] = ()
         sends: tuple[Sending, ...] = ()
         reminders: tuple[Reminder, ...] = ()
@@ -310,7 +308,7 @@ class Entity:
                 wall_us = self.services.clock.wall_us()
                 if sends and turn.time_us > wall_us:
                     # The clock has been set back: messages do not wait until it shows the entity's time.
-                    lanes = tuple(Lane(target, wall_us, 0) for target in {sending.target: None for sending in sends})
+                    lanes = _lanes_due_at(wall_us, sends)
             if settles is None and (events or call.key is not None):
                 outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
         elif settles is not None:
@@ -353,7 +351,7 @@ class Entity:
         """Takes the values and the snapshot that show the state at this very version; they are let out with the
         answer."""
         if self.entity_type.published:
-            answer.views = [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]
+            answer.views = self._views()
         size_bytes = self.size_bytes
         for event in append.events:
             size_bytes += len(event.payload)
@@ -366,6 +364,9 @@ class Entity:
             self.snapshot_at = next_snapshot(self.sequence, size_bytes, self.services.settings.snapshot_every_events)
         self.services.states_bytes += size_bytes - self.size_bytes
         self.size_bytes = size_bytes
+
+    def _views(self) -> list[tuple[str, Any]]:
+        return [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]
 
     def _resize(self, size_bytes: int) -> None:
         self.services.states_bytes += size_bytes - self.size_bytes
@@ -582,6 +583,10 @@ class Entity:
         calls += [call for call in self.waiting or () if call.queue_again()]
         self.answers = self.waiting = None
         return calls
+
+
+def _lanes_due_at(at_us: int, sends: tuple[Sending, ...]) -> tuple[Lane, ...]:
+    return tuple(Lane(target, at_us, 0) for target in {sending.target: None for sending in sends})
 
 
 def _nobody(_: Entity) -> None:

@@ -38,6 +38,9 @@ class Answer(msgspec.Struct, eq=False):
     """The append that has to be stored first; ``None``: the answer rests on memory."""
     durable: bool = False
     """Nothing of its own is still on its way."""
+    then: Callable[[Any], None] | None = None
+    """The function that is called instead of answering, with the entity: the caller is answered otherwise. It refers to
+    no entity by itself, so that one which has ended is freed although this still waits there."""
     confirmed: bool | None = None
     """Of one that rests on memory, without a valid lease: the store has been asked (``False``), and has confirmed that
     the shard was still ours when the call had been handled (``True``)."""
@@ -49,9 +52,6 @@ class Answer(msgspec.Struct, eq=False):
     """Of what a query has read, where that may be large: how much waits here."""
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
-    then: Callable[[Any], None] | None = None
-    """The function that is called instead of answering, with the entity: the caller is answered otherwise. It refers to
-    no entity by itself, so that one which has ended is freed although this still waits there."""
 
     @property
     def only_waits(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -83,7 +84,7 @@ class Host(Protocol):
         ...
 
 
-class Counters(msgspec.Struct):
+class Counters(msgspec.Struct, gc=False):
     """Counts of what entities have done in this process, since its start."""
 
     commands: int = 0
@@ -99,7 +100,8 @@ class Counters(msgspec.Struct):
     effects_failed: int = 0
 
 
-class EntityServices(msgspec.Struct, kw_only=True):
+@dataclass(kw_only=True, slots=True)
+class EntityServices:
     """One for all entities of a process."""
 
     loop: asyncio.AbstractEventLoop
@@ -121,9 +123,9 @@ class EntityServices(msgspec.Struct, kw_only=True):
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
     fatal: Callable[[JournalFailed], None]
     counters: Counters
-    drivers: dict[int, int] = {}
+    drivers: dict[int, int] = field(default_factory=dict[int, int])
     """By shard of runs: the epoch of whoever drives them, as the newest of their steps has it."""
-    forms: KnownForms = msgspec.field(default_factory=KnownForms)
+    forms: KnownForms = field(default_factory=KnownForms)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""
     answers_bytes: int = 0

@@ -21,7 +21,7 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_
 import msgspec
 
 from actorkit.errors import DeclarationError
-from actorkit.persistence.encoding import UNDECODABLE, Encoding, plain_fields, surely_kept
+from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
 
 __all__ = ["Signature"]
@@ -70,8 +70,8 @@ class Signature:
         self.has_records = self._arguments.has_records
         """True if there are records among the arguments: another release may know other fields of them."""
         info = msgspec.inspect.type_info(self._struct)
-        self._plain = frozenset[Any]() if self.keyword_only else plain_fields(info)
-        """The classes of arguments, all together, that need no closer look and no copy."""
+        self._plain = plain_fields(info)
+        """The classes of each argument that need no closer look and no copy."""
         self._names = [name for name, _ in fields_of(self._struct)]
         self._in_order = msgspec.defstruct(self.name, self._names, gc=False)
         """Gives bound arguments their names."""
@@ -125,9 +125,9 @@ class Signature:
         of its parameter's declared type, or would be another one at another node: that is told to the caller, before
         anybody else builds on it.
         """
-        if not kwargs:
+        if not kwargs and len(args) <= self.positional:
             filled = args if len(args) == len(self._names) else args + self._defaults[len(args) :]
-            if tuple(map(type, filled)) in self._plain and surely_kept(filled):
+            if are_plain(filled, self._plain):
                 return filled
         if len(args) > self.positional:
             raise TypeError(f"{self.where} takes at most {self.positional} positional arguments, not {len(args)}")
@@ -143,7 +143,7 @@ class Signature:
         except TypeError as error:
             raise TypeError(f"{self.where}: {error}") from None
         values = msgspec.structs.astuple(bound)
-        if tuple(map(type, values)) in self._plain and surely_kept(values):
+        if are_plain(values, self._plain):
             return values
         try:
             return msgspec.structs.astuple(self._arguments.store(bound)[1])

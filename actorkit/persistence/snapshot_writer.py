@@ -24,6 +24,10 @@ __all__ = ["SnapshotWriter"]
 
 _SAID_MAX: Final = 1_000
 """Kinds of faults that are logged in the life of a process."""
+_PAUSE_TIMES: Final = 10
+_PAUSE_MAX_S: Final = 0.5
+"""Where no other entity's snapshot waits, there is a pause of so many times what the last one took. A busy entity would
+else have one stored all the time, and in SQLite its own appends wait for that."""
 
 _log = structlog.get_logger("actorkit.persistence")
 
@@ -87,9 +91,11 @@ class SnapshotWriter:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _save_all(self) -> None:
+        loop = asyncio.get_running_loop()
         try:
             while self._waiting:
                 stream, snapshot = self._waiting.popitem(last=False)
+                begun_s = loop.time()
                 try:
                     await self._store.save_snapshot(snapshot, keep=self._keep)
                     self.saved += 1
@@ -100,5 +106,7 @@ class SnapshotWriter:
                 except JournalError as error:
                     self.failed += 1
                     _log.warning("snapshot.not_saved", stream=stream, sequence=snapshot.sequence, why=str(error))
+                if self._waiting.keys() <= {stream}:
+                    await asyncio.sleep(min(_PAUSE_TIMES * (loop.time() - begun_s), _PAUSE_MAX_S))
         finally:
             self._task = None

@@ -164,7 +164,7 @@ class Ownership:
                             self._serve(number, tenure)
                             self._router.acquired(number, tenure)
                         case Drain(number):
-                            self._shard(number).draining = True
+                            self._shard(number).drain()
                             self._serve(number, None)
                         case Evict(number):
                             self._serve(number, None)

@@ -13,10 +13,10 @@ from typing import Any, Final, Protocol
 
 import structlog
 
-from actorkit import logs
 from actorkit.deadlines import Deadlines
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Overloaded, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
+from actorkit.logs import here
 from actorkit.loops import elsewhere, running_loop
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
@@ -255,7 +255,7 @@ class Region:
         if running_loop() is not self._loop:
             call.close()
             raise elsewhere(f"{call!r}")
-        if logs.here.turn is not None:
+        if here.turn is not None:
             raise RuntimeError(f"{call!r} was begun by a handler, which cannot wait for others: self.send(...) it")
         if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
@@ -264,7 +264,7 @@ class Region:
         order = self._order = self._order + 1
         call.order = order
         if not call.command_id:
-            call.command_id = f"{self._id_prefix}{order:x}"
+            call.command_id = f"{self._id_prefix}{order}"
         entity = self._here.get(call.pid)
         if entity is not None and entity.shard.direct and call.pid not in self._lanes and not self._draining:
             self.memory.take(entity, call)

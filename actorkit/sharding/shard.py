@@ -37,6 +37,7 @@ class Shard:
         "_doubts",
         "_leaseholder",
         "_valid",
+        "direct",
         "doubtful",
         "draining",
         "epoch",
@@ -57,6 +58,8 @@ class Shard:
         """True if it is owned; not while its epoch is being raised."""
         self.draining = False
         """It is being handed off: what was begun comes to its end, and no more is begun."""
+        self.direct = False
+        """True if its entities take calls: it is ready, and not draining."""
         self.waiting: deque[Call[Any]] = deque()
         """Calls that came while its entities took none, in order."""
         self.doubtful = False
@@ -65,10 +68,9 @@ class Shard:
         self._valid = valid
         self._doubts: list[asyncio.Future[bool]] = []
 
-    @property
-    def direct(self) -> bool:
-        """True if its entities take calls."""
-        return self.ready and not self.draining
+    def drain(self) -> None:
+        """Begins to hand it off."""
+        self.draining, self.direct = True, False
 
     def lease_is_valid(self) -> bool:
         return self.ready and self._valid()
@@ -81,14 +83,14 @@ class Shard:
         self.epoch = epoch
         if not unbroken:
             self.unbroken_since = epoch
-        self.ready = True
+        self.ready, self.direct = True, not self.draining
         self._settle_doubts(owned=True)
         return unbroken
 
     def lost(self) -> None:
         """It was given up, or somebody else has it: nothing of it in memory counts, even if we have it again."""
         self.epoch = 0
-        self.ready = self.draining = False
+        self.ready = self.direct = self.draining = False
         self._settle_doubts(owned=False)
 
     # ------------------------------------------------------------------------------------------- asked by its entities
@@ -102,7 +104,7 @@ class Shard:
         if not self.epoch:
             return False
         if self.ready:
-            self.ready = False
+            self.ready = self.direct = False
             self._leaseholder.want(self)
         doubt: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._doubts.append(doubt)
