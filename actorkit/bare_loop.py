@@ -10,7 +10,7 @@ __all__ = ["BareLoop", "Reach"]
 
 
 class Reach(Enum):
-    """What code can reach for outside of its loop."""
+    """Things that code can reach for outside of its loop."""
 
     THREADS = "threads"
     SOCKETS = "sockets"

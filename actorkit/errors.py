@@ -276,7 +276,7 @@ class EventMismatch(DeclarationError):
     def __init__(self, problems: Sequence[tuple[str, str]]) -> None:
         super().__init__(problems)
         self.problems = problems
-        """What does not fit, and what to do about it, one by one."""
+        """The mismatches, each with what to do about it."""
 
     def __str__(self) -> str:
         lines = ["the classes of this program do not fit the events that the journal has:"]

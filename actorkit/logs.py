@@ -92,7 +92,7 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
 
 
 def _writer(stream: TextIO) -> TextIO:
-    """What is only in memory is written at once."""
+    """A stream that is only in memory is written at once."""
     try:
         stream.fileno()
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""What an HTTP client is told of an error: problem details (RFC 9457), for whatever framework answers it.
+"""Errors for HTTP clients: problem details (RFC 9457), for whatever framework answers it.
 
 A call on an entity ends in one of a few ways, and each has its status here. In a handler of aiohttp::
 
@@ -59,7 +59,7 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, error: Exception, *, statuses: Mapping[str, int] | None = None, keyed: bool = False) -> Problem:
-        """What is to be said of an error that a call has ended with.
+        """Returns the problem for an error that a call has ended with.
 
         ``statuses`` has those of the application's own refusals by their ``code``, where that is not 409. ``keyed``:
         the request has an idempotency key, so that it may be repeated whatever became of it. The text of an error that

@@ -37,6 +37,6 @@ async def measure(clusters: SimulatedClusters, nodes: int) -> str:
 
 
 if __name__ == "__main__":
-    for nodes in (1, 4, 16, 32):
+    for nodes in (1, 4, 16):
         clusters = SimulatedClusters()
         print(clusters.run(measure(clusters, nodes)), flush=True)

@@ -1,4 +1,4 @@
-"""What the commands have in common: a journal that is opened for one of them, and tables."""
+"""Parts that the commands share: a journal that is opened for one of them, and tables."""
 
 from __future__ import annotations
 

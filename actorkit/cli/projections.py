@@ -81,7 +81,7 @@ def projection() -> None:
 
 
 def _declared(name: str) -> Any:
-    """What ``module:Name`` means."""
+    """Imports what ``module:Name`` means."""
     module, _, attribute = name.partition(":")
     sys.path.insert(0, "")
     try:
@@ -92,7 +92,7 @@ def _declared(name: str) -> Any:
         ) from error
     from actorkit.projection import AtLeastOnce, Projection
 
-    return found() if isinstance(found, type) and issubclass(found, Projection | AtLeastOnce) else found
+    return found() if {Projection, AtLeastOnce} & set(getattr(found, "__mro__", ())) else found
 
 
 @projection.command("run")

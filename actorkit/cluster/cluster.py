@@ -39,7 +39,7 @@ class Look(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-
 
 
 class Messenger(Protocol):
-    """What membership needs of remoting."""
+    """The part of remoting that membership needs."""
 
     @property
     def address(self) -> str:
@@ -54,7 +54,7 @@ class Messenger(Protocol):
 
 
 class Owner(Protocol):
-    """What this node owns as a member."""
+    """The shards that this node owns as a member."""
 
     def confirmed(self) -> None:
         """This node is a member, and what it owns is its own for another while."""
@@ -136,7 +136,7 @@ class Cluster:
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """What each other member has said last: the shards whose calls it takes, and since which epoch; by address."""
+        """The shards whose calls each other member has last said it takes, and since which epoch; by address."""
         return self._core.owned
 
     @property
@@ -146,7 +146,7 @@ class Cluster:
 
     @property
     def joining_state(self) -> str:
-        """What joining waits for, for people; empty once that is over."""
+        """The reason why joining waits, for people; empty once that is over."""
         return self._core.joining_state
 
     @property
@@ -223,7 +223,7 @@ class Cluster:
         self._tell()
 
     def expects(self, address: str) -> bool:
-        """Whether a member is there. Else the store is asked at once, and whoever has just joined is connected to.
+        """True if a member is there. Else the store is asked at once, and whoever has just joined is connected to.
 
         A process that has opened a copy of the journal reads these members there, and has their secret. Its calls would
         be carried out here.

@@ -46,7 +46,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Change(Enum):
-    """What may happen to a member, as one node sees it."""
+    """The kinds of change to a member, as one node sees it."""
 
     JOINED = "joined"
     UP = "up"
@@ -61,7 +61,7 @@ class Change(Enum):
 
 
 def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[Change, Member]]:
-    """What has happened between two views of the members, in the order in which one member lives."""
+    """Lists the changes between two views of the members, in the order in which one member lives."""
     known = {member.node: member for member in before}
     for member in after:
         old = known.pop(member.node, None)

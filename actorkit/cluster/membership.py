@@ -61,7 +61,7 @@ async def present_members(store: MemberStore) -> list[tuple[Presence, Member]]:
 
 
 class Announcement(NamedTuple):
-    """What is to be sent to the store, as ``MemberStore.announce`` takes it."""
+    """An announcement to the store, as ``MemberStore.announce`` takes it."""
 
     member: str
     record: bytes
@@ -127,12 +127,12 @@ class Membership:
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """What each other member has said last: the shards whose calls it takes, and since which epoch; by address."""
+        """The shards whose calls each other member has last said it takes, and since which epoch; by address."""
         return {other.member.address: other.shards for other in self._others.values()}
 
     @property
     def joining_state(self) -> str:
-        """What joining waits for, for people; empty once that is over."""
+        """The reason why joining waits, for people; empty once that is over."""
         if self.myself.status is not Status.JOINING:
             return ""
         if not self._there:
@@ -198,7 +198,7 @@ class Membership:
     # ------------------------------------------------------------------------------------------------- with the store
 
     def announcement(self, now_s: float) -> Announcement:
-        """What to tell the store now. ``wake_s`` is then when to say it again if no answer comes."""
+        """Returns the announcement to send now. ``wake_s`` is then when to say it again if no answer comes."""
         self._asked_s = now_s
         self._wake_s = now_s + _SOON_S
         self._is_behind = False
@@ -274,7 +274,7 @@ class Membership:
             self.myself = msgspec.structs.replace(self.myself, status=Status.UP)
 
     def _judge(self, now_s: float) -> None:
-        """Whether this node is one of those that have to go, since some do not reach each other."""
+        """True if this node is one of those that have to go, since some do not reach each other."""
         if self.myself.status is Status.JOINING:
             return
         fresh_s = now_s - self._settings.announce_s - _SOON_S

@@ -146,7 +146,7 @@ def refusal(append: Append, *, shards: int, payload_max_bytes: int) -> str | Non
 
 
 def owes(append: Append) -> bool:
-    """Whether the append sends, reminds, settles, says when lanes are tried, or what a run does."""
+    """True if the append sends, reminds, settles, says when lanes are tried, or what a run does."""
     return bool(append.sends or append.reminders or append.lanes or append.settles or append.run)
 
 

@@ -108,7 +108,7 @@ class Appender:
                 return results
             statement, arguments = plan.statement()
             try:
-                remarks = await self._connections.write(statement, *arguments)
+                remarks: list[tuple[str, int]] = await self._connections.write(statement, *arguments)
             except AppendUncertain:
                 self._shards.clear()
                 raise
@@ -267,7 +267,7 @@ class _Plan:
             owed.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
 
     def statement(self) -> tuple[str, list[Any]]:
-        """What stores it, with its arguments."""
+        """Returns the statement that stores it, with its arguments."""
         known = self._shards
         if len(self._records) == len(self.heads) == 1 and not (
             self._created or self._settled or self._owed or self._forms or self._runs

@@ -91,24 +91,24 @@ CREATE INDEX run_active ON run(shard, stream) WHERE shard IS NOT NULL;
 """``run.shard`` is null where nobody has to go on with the run."""
 
 _BATCHES: Final = """
-CREATE TYPE new_head AS (shard integer, was_epoch bigint, was_head bigint, head bigint);
-CREATE TYPE settlement AS (n integer, lane boolean, stream bytea, name bytea, number bigint);
-CREATE TYPE new_stream AS (id bigint, name bytea);
-CREATE TYPE new_record AS (
+CREATE TYPE batch_head AS (shard integer, was_epoch bigint, was_head bigint, head bigint);
+CREATE TYPE batch_settled AS (n integer, lane boolean, stream bytea, name bytea, number bigint);
+CREATE TYPE batch_stream AS (id bigint, name bytea);
+CREATE TYPE batch_record AS (
     log bigint, stream bigint, sequence bigint, version bigint, time_us bigint, epoch bigint, type bytea, payload bytea,
     metadata bytea, key bytea, outcome bytea);
-CREATE TYPE owed AS (
+CREATE TYPE batch_owed AS (
     n integer, kind text, shard integer, stream bytea, name bytea, number bigint, at_us bigint, body bytea);
-CREATE TYPE new_form AS (type bytea, event bytea, version bigint, form bytea, release bigint);
-CREATE TYPE run_note AS (
+CREATE TYPE batch_form AS (type bytea, event bytea, version bigint, form bytea, release bigint);
+CREATE TYPE batch_note AS (
     stream bytea, type bytea, phase bytea, step bytea, begun_us bigint, changed_us bigint, tries bigint, why bytea,
     shard integer);
 """
-"""The rows that a batch travels as; ``n`` is the place of an append in it. Arrays of rows cost the client a third of
-what an array for each column does. They are not the tables' own types, so that those can get more columns."""
+"""The rows that a batch travels as; ``n`` is the place of an append in it. Arrays of rows cost the client less than
+an array for each column. They are not the tables' own types, so that those can get more columns."""
 
 STEPS: Final = (_FIRST, _INBOX, _RUNS, _BATCHES)
-"""What makes each version of the tables out of the one before; the first, out of nothing.
+"""The SQL that makes each version of the tables out of the one before; the first, out of nothing.
 
 A step that was released stays as it is. Nodes of the release before run on while it is done, and after it: it adds, and
 leaves to a later one to take away. A function whose parameters change in name, or whose result does, is dropped here.
@@ -123,8 +123,8 @@ $$;
 -- is there. Otherwise nothing is stored, and the rows say which 'shard' is otherwise, or of which append something is
 -- 'gone'. If it is stored, they say which appends have sent a message that waits 'behind' others.
 CREATE OR REPLACE FUNCTION append(
-    heads new_head[], settled settlement[], streams new_stream[], records new_record[], changes owed[],
-    forms new_form[], runs run_note[]
+    heads batch_head[], settled batch_settled[], streams batch_stream[], records batch_record[], changes batch_owed[],
+    forms batch_form[], runs batch_note[]
 ) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY WITH locked AS MATERIALIZED (
@@ -166,9 +166,9 @@ END $$;
 
 -- Does one after another what the appends of a batch settle and owe; returns those whose message is not the first of
 -- its lane. Each row is found by an index, whatever the planner believed of the tables when they were small.
-CREATE OR REPLACE FUNCTION owe(changes owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION owe(changes batch_owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
 DECLARE
-    op owed;
+    op batch_owed;
     emptied bytea[] := '{}';
     emptied_names bytea[] := '{}';
 BEGIN
@@ -248,7 +248,7 @@ CREATE OR REPLACE FUNCTION take_in(
     numbers bigint[], shards integer[], streams bytea[], calls bytea[], refusals bytea[], now_us bigint
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    sent owed[];
+    sent batch_owed[];
 BEGIN
     WITH taken AS (DELETE FROM inbox WHERE number = ANY(numbers) RETURNING number, transaction),
     given AS MATERIALIZED (
@@ -258,7 +258,7 @@ BEGIN
     refusing AS (
         INSERT INTO refused(shard, sender, target, number, call, refusal, time_us)
         SELECT shard, sender, stream, number, call, refusal, now_us FROM given WHERE refusal IS NOT NULL)
-    SELECT array_agg((0, 'send', shard, sender, stream, number, now_us, call)::owed)
+    SELECT array_agg((0, 'send', shard, sender, stream, number, now_us, call)::batch_owed)
         INTO sent FROM given WHERE refusal IS NULL;
     IF sent IS NOT NULL THEN
         PERFORM owe(sent);

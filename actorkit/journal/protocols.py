@@ -146,7 +146,7 @@ class Lane(NamedTuple):
 
 
 class RunNote(NamedTuple):
-    """What the table of runs says of the appending stream, which is a run of a workflow; in place of what it said
+    """The row in the table of runs of the appending stream, which is a run of a workflow; in place of what it said
     before."""
 
     phase: str
@@ -154,7 +154,7 @@ class RunNote(NamedTuple):
     active: bool
     """True: whoever serves the shard has to go on with it. False: it waits to be woken, or has ended."""
     step: str = ""
-    """What it waits for, as ``Wallet.hold``."""
+    """The step that it waits for, as ``Wallet.hold``."""
     tries: int = 0
     """The number of times that the step was tried in vain."""
     why: str = ""
@@ -162,7 +162,7 @@ class RunNote(NamedTuple):
 
 
 class EventForm(NamedTuple):
-    """What the stored events of one name and version are like, in entities of one type; or what one of their methods
+    """The form of the stored events of one name and version, in entities of one type; or what one of their methods
     takes and gives: then its name has a dot before it, and the version is 0."""
 
     type: str
@@ -214,7 +214,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     forms: tuple[EventForm, ...] = ()
     """Those of its events that may not be stored yet. One that is there already stays as it is."""
     run: RunNote | None = None
-    """What the table of runs says of the stream from now on; ``None``: what it said before, if anything."""
+    """The stream's row in the table of runs from now on; ``None``: what it said before, if anything."""
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -429,7 +429,8 @@ class Journal(Protocol):
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         """The records (outcomes too) of several shards in one read, by shard, and ascending in each.
 
-        ``ranges`` has for each the position after which it begins, and the one with which it ends.
+        ``ranges`` has for each the position after which it begins, and the one with which it ends. Only records that
+        were stored before the call are surely all there: end where ``status`` has said that the log does.
         """
         ...
 
@@ -536,7 +537,7 @@ class Presence(msgspec.Struct, frozen=True, gc=False):
     beats: int
     """How often it has announced itself."""
     record: bytes
-    """What it says of itself; opaque to the store."""
+    """The member's description of itself; opaque to the store."""
 
 
 class Acquired(msgspec.Struct, frozen=True, gc=False):

@@ -1,4 +1,4 @@
-"""What an appender remembers of shards and streams between batches, so that it need not look them up each time."""
+"""An appender's memory of shards and streams between batches, so that it need not look them up each time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What can be set about journals, with units, formulas and costs."""
+"""Settings of journals, with units, formulas and costs."""
 
 from __future__ import annotations
 

@@ -255,7 +255,7 @@ class SqliteJournal:
         for _, statement, parameters in look_up(READ_LOGS, keys):
             records += records_of((await self._read(statement, tuple(parameters)))[0])
         if len(records) < sum(max(last - first, 0) for first, last in keys):
-            # Some are large, or not there.
+            # Some are large, or not there yet.
             for _, statement, parameters in look_up(_READ_LARGE, keys):
                 records += starmap(Recorded, await self._read(statement, tuple(parameters)))
         return sorted(records, key=attrgetter("shard", "position"))

@@ -22,7 +22,7 @@ __all__ = ["back_up", "restore"]
 
 _POLL_S = 0.1
 _BESIDE = ("", "-wal", "-shm")
-"""What the name of a journal's file is followed by in the names of all its files."""
+"""The suffixes of all files of a journal."""
 
 
 def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], None]) -> None:

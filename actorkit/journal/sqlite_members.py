@@ -30,7 +30,7 @@ _LEASE = f"SELECT coalesce(member, ''), epoch, head FROM {_OWNERS} WHERE shard =
 
 
 class Members:
-    """What a process does as a member, in transactions of its writer's thread, and the files that it holds."""
+    """The work of a process as a member, in transactions of its writer's thread, and the files that it holds."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -95,7 +95,7 @@ class Members:
 
 
 def has_members(file: Path) -> bool:
-    """Whether a process of this machine is a member of the journal in this file."""
+    """True if a process of this machine is a member of the journal in this file."""
     paths = file.parent.glob(f"{escape(file.name)}-member-*")
     return any(path.exists() and not _is_free(path) for path in paths)
 

@@ -22,7 +22,7 @@ _FAULTS_MAX: Final = 1_000
 
 
 class TypeSurvey(msgspec.Struct):
-    """What there is of one entity type."""
+    """The counts of one entity type."""
 
     entities: int = 0
     events: int = 0
@@ -33,7 +33,7 @@ class TypeSurvey(msgspec.Struct):
 
 
 class Survey(msgspec.Struct):
-    """What there is, and what is wrong."""
+    """The contents of a journal, and its faults."""
 
     types: dict[str, TypeSurvey] = {}
     records: int = 0

@@ -1,4 +1,4 @@
-"""What operates a node rather than uses it: health, metrics, members, shards, entities, drain; on a port of its own."""
+"""Operating a node: health, metrics, members, shards, entities, drain; on a port of its own."""
 
 from actorkit.operations.metrics import NodeMetrics
 

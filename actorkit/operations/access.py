@@ -19,7 +19,7 @@ def operator_token(secret: bytes) -> str:
 
 
 def is_token(authorization: str, token: str) -> bool:
-    """Whether a request's ``Authorization`` shows the token."""
+    """True if a request's ``Authorization`` shows the token."""
     scheme, _, shown = authorization.partition(" ")
     return (
         bool(token)
@@ -30,7 +30,7 @@ def is_token(authorization: str, token: str) -> bool:
 
 @lru_cache(maxsize=256)
 def is_local(host: str) -> bool:
-    """Whether a host, with or without a port, is this machine for itself."""
+    """True if a host, with or without a port, is this machine for itself."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
         return name == "localhost" or ip_address(name).is_loopback
@@ -39,7 +39,7 @@ def is_local(host: str) -> bool:
 
 
 def is_foreign_page(host: str, origin: str | None) -> bool:
-    """Whether a browser on this machine asks for a page of another site.
+    """True if a browser on this machine asks for a page of another site.
 
     To be asked by servers that only this machine reaches and that want no token. ``host`` and ``origin`` are the
     request's headers. A page's own name may lead to 127.0.0.1 (DNS rebinding): then the browser takes the server for

@@ -1,4 +1,4 @@
-"""What a node tells of itself as metrics. All of it is kept anyway, and read when somebody asks."""
+"""The metrics of a node. All of it is kept anyway, and read when somebody asks."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ _READ_MODEL: Final = {
 
 
 class Measured(Protocol):
-    """What is measured of an ``ActorSystem``."""
+    """The parts of an ``ActorSystem`` that are measured."""
 
     region: Region
     writer: GroupCommit

@@ -41,7 +41,7 @@ _LIVE: Final = "/health/live"
 
 
 class Operated(Measured, Protocol):
-    """What the port needs of an ``ActorSystem``."""
+    """The parts of an ``ActorSystem`` that the port needs."""
 
     store: Store
 

@@ -29,7 +29,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Addressed(Protocol[T_co]):
-    """What has an id and can be called, and is no class of entities."""
+    """Something that has an id and can be called, and is no class of entities."""
 
     def reference(self, target: CallTarget, id: str, made: list[Call[Any]] | None = None) -> T_co:
         """A reference whose calls ``target`` takes; ``made`` takes down the calls that are made."""

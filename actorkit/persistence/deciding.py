@@ -131,7 +131,7 @@ class Turn(msgspec.Struct, eq=False):
             entity.sequence += 1
 
     def refer_to(self, cls: type[Any] | Addressed[Any], id: str) -> Any:
-        """What can be called elsewhere, as ``PersistentActor.get`` has it."""
+        """Returns a reference to an entity or a run, as ``PersistentActor.get`` has it."""
         if not isinstance(cls, type):
             return cls.reference(NOWHERE, id, self._making())
         entity_type = entity_type_of(cls)

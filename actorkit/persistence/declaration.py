@@ -96,7 +96,7 @@ class EntityType:
 
     @cached_property
     def forms(self) -> dict[str, Form]:
-        """What its events are like as they are stored, by their names; and what its methods take, give and publish,
+        """The forms of its events as they are stored, by their names; and what its methods take, give and publish,
         by theirs with a dot before it, where another release could misread that."""
         methods = {name: handler.signature for name, handler in self.handlers.items()} | self.published
         sent = {f".{name}": form_of(each.as_record()) for name, each in methods.items() if each.is_coded}

@@ -230,7 +230,7 @@ def _no_form(cls: Any) -> str:
 
 
 def _blamed(value: Any, name: str, error: Exception) -> str:
-    """What a codec says of a value, and of which part of it."""
+    """Returns a codec's complaint about a value, with the part that is to blame."""
     text = str(error)
     if isinstance(error, msgspec.ValidationError):
         if "`$" not in text:

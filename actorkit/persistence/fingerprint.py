@@ -275,7 +275,7 @@ def _top(module: str) -> str:
 
 
 def _contents(function: FunctionType) -> Iterator[Any]:
-    """What a function has from around it."""
+    """The values that a function has from around it."""
     for cell in function.__closure__ or ():
         try:
             yield cell.cell_contents

@@ -335,7 +335,7 @@ def _joined(path: str, name: str) -> str:
 
 
 def _admits(own: Shape, stored: Shape) -> bool:
-    """Whether a shape reads all values of a stored one of its kind, apart from their parts."""
+    """True if a shape reads all values of a stored one of its kind, apart from their parts."""
     if own.kind == "tuple":
         return len(own.parts) == len(stored.parts)
     if own.values and not (stored.values and set(stored.values) <= set(own.values)):

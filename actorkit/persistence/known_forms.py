@@ -29,7 +29,7 @@ MODULE: Final = "."
 """In place of a method's name: the form is the module that has the class, for those who look at entities later."""
 
 Problem: TypeAlias = tuple[str, str]
-"""What does not fit, and what to do about it."""
+"""A mismatch, and what to do about it."""
 
 _NO_CLASS = (
     "if it was renamed, keep the stored name, as in class ...(PersistentActor[...], name={type!r}); if its module is "

@@ -114,7 +114,7 @@ def _altered_elements(meant: Sequence[Collection[Any]], kept: Sequence[Collectio
 
 
 def _on_the_clock(moment: datetime | time) -> tuple[object, ...]:
-    """What a clock on the wall there shows, and how far it is from UTC."""
+    """The reading of a clock on the wall there, and how far it is from UTC."""
     zone = moment.utcoffset()
     return moment.replace(tzinfo=None, fold=0), zone, moment.fold if zone is None else 0
 

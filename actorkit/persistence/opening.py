@@ -136,7 +136,7 @@ class Openings:
         return await entity.shard.settle_doubt(epoch)
 
     async def _nobody_else_wrote(self, entity: Entity, epoch: int) -> bool:
-        """Whether what was read since ``epoch`` is all ours. A process may stand still before it has read, and find
+        """True if what was read since ``epoch`` is all ours. A process may stand still before it has read, and find
         what the next owner has stored since: then no sequence says what of ours is there."""
         if entity.ended or entity.shard.lease_is_valid():
             return not entity.ended

@@ -43,7 +43,7 @@ _VERSION_MAX: Final = 0xFFFF
 
 
 class Shown(msgspec.Struct, frozen=True):
-    """What an entity publishes."""
+    """A value that an entity publishes."""
 
     value: Any
     data: bytes

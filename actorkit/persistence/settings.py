@@ -18,7 +18,7 @@ class PersistenceSettings(msgspec.Struct, frozen=True, kw_only=True):
     ``Overloaded``. About 1 KiB each."""
 
     answers_max_bytes: int = 64 << 20
-    """What queries of all entities have read and cannot be told yet, since it rests on events that are not stored. One
+    """Answers of queries of all entities that cannot leave yet, since they rest on events that are not stored. One
     more is answered ``Overloaded``."""
 
     openings_max: int = 512

@@ -47,7 +47,7 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
 
 
 class Handler(msgspec.Struct, frozen=True):
-    """What is done with events of one class."""
+    """The method for events of one class."""
 
     function: Callable[..., Any]
     wants_cause: bool

@@ -39,7 +39,7 @@ __all__ = ["Filler", "ProjectionSettings", "Source"]
 _log = structlog.get_logger("actorkit.projection")
 
 _CLAIM: Final = (LETTER.c.id, LETTER.c.shard, LETTER.c.stream, LETTER.c.sequence, LETTER.c.state, LETTER.c.time)
-"""What it takes to try an event again. (The event itself may be large.)"""
+"""The columns that it takes to try an event again. (The event itself may be large.)"""
 _LOOK_S: Final = 1.0
 """How often it is looked whether a person has said something; and after a failure of a database."""
 _ASK_S: Final = 0.25
@@ -89,7 +89,7 @@ class Source(Protocol):
 
 
 class _Page(NamedTuple):
-    """What has come in one shard."""
+    """The new records of one shard."""
 
     shard: int
     after: int
@@ -244,7 +244,7 @@ class Filler:
             raise ConfigurationError(f"{self._output.name} stands still: {self._lost}")
 
     async def _look_around(self) -> None:
-        """What people and other releases have said meanwhile, and whether a new version has everything."""
+        """Reads what people and other releases have said meanwhile, and whether a new version has everything."""
         async with self._engine.connect() as db:
             state = (await db.execute(sa.select(STATE).where(self._mine(STATE)))).mappings().first()
             waiting = sa.select(sa.func.count()).where(self._mine(LETTER), LETTER.c.state.in_(WAITING))
@@ -388,7 +388,7 @@ class Filler:
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
 
     async def _next_pages(self, shards: Sequence[int]) -> list[_Page]:
-        """What has come in these shards, as much as goes into one transaction."""
+        """Reads what has come in these shards, as much as goes into one transaction."""
         ahead, self._ahead = self._ahead, None
         pages = [] if ahead is None else await ahead
         # Somebody may have taken some of it meanwhile.
@@ -400,7 +400,7 @@ class Filler:
         return pages
 
     async def _read(self, shards: Sequence[int], positions: Mapping[int, int]) -> list[_Page]:
-        """What is there beyond these positions, of as few shards as give enough."""
+        """Reads the records beyond these positions, of as few shards as give enough."""
         store, left, ranges = self._source.store, self._settings.events_max, dict[int, tuple[int, int]]()
         behind = [each for each in await store.status(shards) if each.head > positions[each.shard]]
         for status in sorted(behind, key=lambda each: (each.shard < self._next, each.shard)):
@@ -551,7 +551,7 @@ class Filler:
         return {**aside.foreign, **await self._output.take(db, wanted)}
 
     async def _behind(self, letter: Mapping[str, Any], until: int) -> tuple[list[Recorded], int]:
-        """What is to be taken of its entity, as much as goes into one transaction, and the last sequence of that."""
+        """Reads the next events of its entity, as much as goes into one transaction, and the last sequence of that."""
         after, limit = letter["sequence"] - (letter["state"] != "drop"), self._settings.events_max
         page = await self._source.store.read_stream(letter["stream"].decode(), after=after, limit=limit)
         records = [record for record in page if record.position <= until]

@@ -1,4 +1,4 @@
-"""What is kept beside the tables of projections, and the databases where all of it is."""
+"""The bookkeeping beside the tables of projections, and the databases where all of it is."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ __all__ = [
 ]
 
 OWN: Final = sa.MetaData()
-"""What is kept beside the tables."""
+"""The bookkeeping beside the tables."""
 STATE: Final = sa.Table(
     "actorkit_projection",
     OWN,

@@ -1,4 +1,4 @@
-"""What projections do with events (a shell): change rows, run SQL, or tell others.
+"""Outputs (a shell): with events, projections change rows, run SQL, or tell others.
 
 One event that goes wrong stops its entity alone: later ones of it are left out, and all others are taken.
 """
@@ -188,7 +188,7 @@ class _Rows(Output):
 
 
 class _Statements(Output):
-    """What the methods of a ``Projection`` do."""
+    """Runs the methods of a ``Projection``."""
 
     def __init__(self, projection: Projection) -> None:
         sources = Sources(type(projection), projection.handlers, projection.entities)

@@ -30,7 +30,7 @@ _STARTS: Final = 5
 
 
 class Node(Protocol):
-    """What projections need of an ``ActorSystem``."""
+    """The parts of an ``ActorSystem`` that projections need."""
 
     store: Store
     region: Region

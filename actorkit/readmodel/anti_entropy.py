@@ -27,11 +27,11 @@ from actorkit.readmodel.settings import ReadModelSettings
 __all__ = ["AntiEntropy", "Changed", "Effect", "Refused", "Send"]
 
 _DIGEST_SHARDS: Final = 8_192
-"""What is said of more shards travels in parts: it must fit into a message."""
+"""A message about more shards travels in parts: it must fit into a message."""
 
 _ON_ITS_WAY_S: Final = 2.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
-"""What one peer may send before it is taken. It is hardly more than the largest shard has."""
+"""The most that one peer may send before it is taken. It is hardly more than the largest shard has."""
 
 _OVERHEAD_BYTES: Final = 40
 """Of an update, besides its data, at most."""
@@ -64,7 +64,7 @@ Effect: TypeAlias = Send | Changed | Refused
 
 
 class _Peer:
-    """What is known of another node, and on its way there and here."""
+    """Knowledge of another node, and what is on its way there and here."""
 
     __slots__ = ("arrived", "asked_s", "begin", "has_answered", "leaving", "number", "pending", "sent_s")
 
@@ -256,7 +256,7 @@ class AntiEntropy:
         return [Send(address, Want(self._generation(), 0, known))] if known else []
 
     def _want(self, address: str, shards: Iterable[int], now_s: float) -> dict[int, Version]:
-        """What the peer is to be asked for: nothing that somebody was asked for a moment ago."""
+        """Chooses what the peer is to be asked for: nothing that somebody was asked for a moment ago."""
         since_s = now_s - self._settings.answer_timeout_s
         known: dict[int, Version] = {}
         for shard in shards:

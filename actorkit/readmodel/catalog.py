@@ -21,7 +21,7 @@ __all__ = ["Catalog"]
 
 
 class _Claim(NamedTuple):
-    """What somebody has of a shard that is not here yet."""
+    """Another node's version of a shard that is not here yet."""
 
     version: Version
     fresh_s: float
@@ -190,7 +190,7 @@ class Catalog:
         return max(self.age_s(shard, now_s) for shard in range(self.shards))
 
     def states(self, now_s: float, first: int, end: int) -> tuple[DocumentVersion, ...]:
-        """What is here of a range of shards, in their order."""
+        """The versions here of a range of shards, in their order."""
         states: list[DocumentVersion] = []
         for shard in range(first, end):
             version = self.version(shard)

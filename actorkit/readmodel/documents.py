@@ -52,7 +52,7 @@ NOTHING: Final = Version(0, 0, 0)
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """What was written into a document after one clock and up to another, as it travels."""
+    """The changes written into a document after one clock and up to another, as it travels."""
 
     shard: int
     epoch: int
@@ -77,7 +77,7 @@ class Copy:
         self.views = 0
         self._client = client
         self._latest: Update | None = None
-        """What was asked for last: many peers ask for the same."""
+        """The update that was asked for last: many peers ask for the same."""
         self._changes: dict[str, Any] = {}
 
     def _renew(self) -> None:
@@ -86,7 +86,7 @@ class Copy:
 
     @property
     def version(self) -> Version:
-        """What whoever is sent everything has then."""
+        """The version of a peer that is sent everything."""
         return Version(self.epoch, self.rotation, self.clock)
 
     def missing(self, known: Version) -> Update | None:
@@ -153,7 +153,7 @@ class Document(Copy):
 
     @property
     def version(self) -> Version:
-        """What whoever is sent everything has then, or an earlier one."""
+        """The version of a peer that is sent everything, or an earlier one."""
         return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
 
     def changed(self, key: str) -> None:

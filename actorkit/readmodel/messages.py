@@ -39,7 +39,7 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest"):
-    """What the sender has, or a part of it."""
+    """The versions that the sender has, or some of them."""
 
     generation: int
     asked_s: float

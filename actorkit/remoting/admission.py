@@ -18,7 +18,7 @@ class Admission:
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def admit(self, now_s: float, host: str) -> bool:
-        """Whether one more connection from that host may be made now."""
+        """True if one more connection from that host may be made now."""
         tokens, then_s = self._buckets.pop(host, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - then_s) * self._rate_per_s)
         admitted = tokens >= 1.0

@@ -165,7 +165,7 @@ class AiohttpTransport:
 
     @property
     def private(self) -> bool:
-        """Whether TLS demands certificates of both sides."""
+        """True if TLS demands certificates of both sides."""
         return self._tls is not None and self._tls.mutual
 
     async def listen(self, address: str, acceptor: Acceptor) -> str:

@@ -36,7 +36,7 @@ class Existing(msgspec.Struct, frozen=True):
 
 
 def admits(local: NodeId, incoming: Incoming, existing: Existing | None, *, greeting: bool) -> bool:
-    """Whether the incoming connection becomes the one there is.
+    """True if the incoming connection becomes the one there is.
 
     ``greeting``: a handshake that we have begun with that address is under way.
     """

@@ -116,7 +116,7 @@ class Association:
     # --------------------------------------------------------------------------------------------------------- frames
 
     def receive(self, now_s: float, frame: bytes) -> Sequence[msgspec.Struct]:
-        """What a frame brings: messages, once the connection is open. A bad frame ends the connection."""
+        """Returns the messages of a frame, once the connection is open. A bad frame ends the connection."""
         if self.state is AssociationState.ENDED:
             return ()
         try:

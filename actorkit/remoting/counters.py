@@ -1,4 +1,4 @@
-"""What remoting has done so far, for metrics."""
+"""Counts of what remoting has done so far, for metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What remoting tells about peers, in the order in which it happens."""
+"""Events about peers, told in the order in which they happen."""
 
 from __future__ import annotations
 
@@ -45,4 +45,4 @@ class Unreachable(msgspec.Struct, frozen=True):
 
 
 PeerEvent = Connected | Disconnected | Unreachable
-"""What ``Remoting.subscribe`` tells."""
+"""An event that ``Remoting.subscribe`` tells."""

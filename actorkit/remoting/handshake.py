@@ -68,7 +68,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Name
     address: Name
     authenticated: bool
-    """Whether it has a secret and expects one."""
+    """True if it has a secret and expects one."""
     nonce: Nonce
     attempt: Annotated[int, msgspec.Meta(ge=0)] = 0
     """Numbers its attempts, so that a late one is told from a new one."""
@@ -153,7 +153,7 @@ def common_version(ours: tuple[int, int], theirs: tuple[int, int]) -> int | None
 
 
 class Secrets:
-    """What follows from a secret and one handshake. Without a secret all proofs and keys are empty."""
+    """The proofs and keys that follow from a secret and one handshake. Without a secret all are empty."""
 
     __slots__ = ("_secret", "_transcript", "session")
 
@@ -166,11 +166,11 @@ class Secrets:
         """Names the session on both sides. No secret."""
 
     def proof_of(self, role: str) -> bytes:
-        """What only the owner of the secret can say, in that role."""
+        """The proof that only the owner of the secret can give, in that role."""
         return self._derived(f"proof of {role}")
 
     def proves(self, role: str, proof: bytes) -> bool:
-        """Whether it is that."""
+        """True if it is that."""
         return compare_digest(proof, self.proof_of(role))
 
     def key_of(self, role: str) -> bytes:

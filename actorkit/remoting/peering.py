@@ -46,7 +46,7 @@ class Upper(Protocol):
 
     @property
     def expects(self) -> Callable[[str], bool]:
-        """Whether a node that calls itself by this address may connect."""
+        """True if a node that calls itself by this address may connect."""
         ...
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
@@ -325,7 +325,7 @@ class Peering:
     # ------------------------------------------------------------------------------------------------------- acceptor
 
     def admit(self, source: str) -> bool:
-        """Whether one more connection from that host may be made."""
+        """True if one more connection from that host may be made."""
         full = len(self._strangers) + len(self.open) >= self._settings.connections_max
         admitted = self._running and not full and self._admission.admit(self._loop.time(), source)
         if not admitted:

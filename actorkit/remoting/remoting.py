@@ -40,7 +40,7 @@ _log = structlog.get_logger("actorkit.remoting")
 
 
 class Remoting:
-    """What one node says to and hears from the others. Everything happens on the loop; no call here blocks."""
+    """Messages between one node and the others. Everything happens on the loop; no call here blocks."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Remoting:
                 "node: set a secret (the same on all nodes) or mutual TLS, or listen on 127.0.0.1"
             )
         self.expects: Callable[[str], bool] = lambda address: True
-        """Whether a node that has the secret, and calls itself by this address, may connect."""
+        """True if a node that has the secret, and calls itself by this address, may connect."""
         self._codec = Codec(settings.wire)
         self.receivers: dict[type[msgspec.Struct], Callable[[Peer, Any], None]] = {}
         """Who takes messages of each type; ``register`` adds to it."""
@@ -123,7 +123,7 @@ class Remoting:
 
     @property
     def counters(self) -> RemotingCounters:
-        """What has been done so far."""
+        """Counts of what has been done so far."""
         return self._peering.counters
 
     @property

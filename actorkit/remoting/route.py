@@ -24,7 +24,7 @@ __all__ = ["Route", "RouteInput", "RouteState"]
 
 
 class RouteState(Enum):
-    """Whether there is a connection, and what is done to have one."""
+    """The state of the connection, and what is done to have one."""
 
     IDLE = "idle"
     DIALING = "dialing"
@@ -34,7 +34,7 @@ class RouteState(Enum):
 
 
 class RouteInput(Enum):
-    """What happens to a route."""
+    """The inputs of a route."""
 
     DIAL = "dial"
     OPENED = "opened"
@@ -86,5 +86,5 @@ class Route:
 
     @property
     def forgettable(self) -> bool:
-        """Whether nothing would be lost with it but what is known of its past."""
+        """True if nothing would be lost with it but what is known of its past."""
         return self.state is RouteState.IDLE and not self.outbox

@@ -1,4 +1,4 @@
-"""What is demanded before a node listens: a secret worth the name, or loopback only."""
+"""Checks before a node listens: a secret worth the name, or loopback only."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this machine can reach it. A name other than ``localhost`` is taken as not."""
+    """True if only this machine can reach it. A name other than ``localhost`` is taken as not."""
     host, _ = host_and_port(address)
     if host == "localhost":
         return True
@@ -44,5 +44,5 @@ def is_loopback(address: str) -> bool:
 
 
 def is_any_address(address: str) -> bool:
-    """Whether it stands for all addresses of the machine: one can listen there, and nobody can connect."""
+    """True if it stands for all addresses of the machine: one can listen there, and nobody can connect."""
     return host_and_port(address)[0] in ("0.0.0.0", "::", "*")  # noqa: S104 - told apart, not listened on

@@ -18,7 +18,7 @@ class TlsContexts(msgspec.Struct, frozen=True):
 
     @property
     def mutual(self) -> bool:
-        """Whether both sides must show a certificate."""
+        """True if both sides must show a certificate."""
         return self.server.verify_mode is self.client.verify_mode is ssl.CERT_REQUIRED
 
 

@@ -53,7 +53,7 @@ class Acceptor(Protocol):
     """Whom a listening transport asks about new connections."""
 
     def admit(self, source: str) -> bool:
-        """Whether a connection from that host may be made at all. Asked before anything is read from it."""
+        """True if a connection from that host may be made at all. Asked before anything is read from it."""
         ...
 
     def accept(self, link: Link) -> LinkHandler:
@@ -66,7 +66,7 @@ class Transport(Protocol):
 
     @property
     def private(self) -> bool:
-        """Whether it lets in nobody but the cluster's nodes, as mutual TLS does."""
+        """True if it lets in nobody but the cluster's nodes, as mutual TLS does."""
         ...
 
     async def listen(self, address: str, acceptor: Acceptor) -> str:

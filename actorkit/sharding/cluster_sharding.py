@@ -50,7 +50,7 @@ class ClusterSharding:
         self._loop = asyncio.get_running_loop()
         self._connected: set[str] = set()
         self._told: dict[str, dict[int, int]] = {}
-        """What each member has said last, in the store, that it owns; by address."""
+        """The shards that each member has said last, in the store, that it owns; by address."""
         self._placed: tuple[str, ...] = ()
         routing = Routing(address, shards, settings=settings, randomness=randomness)
         self.router = Router(
@@ -92,7 +92,7 @@ class ClusterSharding:
 
     @property
     def waits_for_shards(self) -> bool:
-        """Whether some shard should be owned here, and is not yet."""
+        """True if some shard should be owned here, and is not yet."""
         return Phase.WANTED in self.ownership.phases.values()
 
     async def served(self) -> None:
@@ -134,7 +134,7 @@ class ClusterSharding:
             self.ownership.offered(message.shard)
 
     def _serves(self, shards: dict[int, int]) -> None:
-        """What is owned here has changed: the others are told at once, and whoever misses it reads it in the store."""
+        """Ownership here has changed: the others are told at once, and whoever misses it reads it in the store."""
         self._cluster.serves(shards)
         for address in sorted(self._connected):
             self._messenger.send(address, ShardsOwned(shards))

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 import structlog
@@ -55,12 +55,14 @@ _POSTED: Final = "inbox/"
 """How the senders of messages begin that were commands in the inbox."""
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
-_PAGE_BYTES: Final = 1 << 19
-"""From this on a page of a lane may not have had room for all of its messages."""
+_PAGE_BYTES: Final = 1 << 15
+"""From this on a page of a lane may not have had room for its next message, which can take nearly all of a page."""
+_UNDER_WAY_MAX_BYTES: Final = 256 << 20
+"""With so much under way, no more is read."""
 _LANES_MAX: Final = 1_000
 """Of how many lanes of a shard it is known how many messages they have."""
-_OVERTAKEN_MAX: Final = 100_000
-"""Where a read takes as long as so many deliveries, some may be done twice: the journal then refuses the second."""
+_MEANWHILE_MAX: Final = 100_000
+"""Of so many it is noted what happens during one read. Others may be tried twice, or wait until all are looked at."""
 _AWAY_MAX_S: Final = 10.0
 """After this time at most a receiver that was not there is looked for again."""
 _TRIES_OF_UNREADABLE: Final = 6
@@ -85,8 +87,9 @@ class Courier:
         """Deliveries under way, each with the amount that has come for it meanwhile."""
         self._taken: list[Due] = []
         """Those of them that begin in the next turn of the loop."""
-        self._overtaken: set[Key] = set()
-        """Those that have begun while a page is read: what it says of them may be out of date."""
+        self._under_way_bytes = 0
+        self._meanwhile: dict[Key, Literal["taken", "changed"]] = {}
+        """Lanes and reminders of which the page that is being read may be out of date."""
         self._calls: dict[Key, Call[Any]] = {}
         """The deliveries that have no answer."""
         self._waiting: dict[int, dict[tuple[str, str], int]] = {}
@@ -142,21 +145,41 @@ class Courier:
                 waiting[lane] = count + 1
             if (key := (sender, target, True)) in under_way:
                 under_way[key] += 1
-            elif result.first_in_lanes and len(under_way) < self._settings.deliveries_max // 2:
+            elif result.first_in_lanes and self._is_half_free:
                 # Half of the room is left for what has to be read, which is older.
                 self._take(Due(append.shard, sender, target, True, append.time_us, 0, ((number, call),)))
+                self._note(key, "taken")
             else:
+                self._note(key, "changed")
                 due_us = 0
         for reminder in append.reminders:
             if (key := (append.stream, reminder.name, False)) in under_way:
                 under_way[key] += 1
             elif reminder.at_us:
+                self._note(key, "changed")
                 due_us = min(due_us, reminder.at_us)
         for put_off in append.lanes:
             if put_off.tries:
                 due_us = min(due_us, put_off.at_us)
         if due_us < _NEVER_US:
             self._due(append.shard, due_us)
+
+    def _note(self, key: Key, what: Literal["taken", "changed"]) -> None:
+        if self._reading and len(self._meanwhile) < _MEANWHILE_MAX and self._meanwhile.get(key) != "taken":
+            self._meanwhile[key] = what
+
+    @property
+    def _room(self) -> int:
+        """The number of further deliveries that may be under way."""
+        is_heavy = self._under_way_bytes >= _UNDER_WAY_MAX_BYTES
+        return 0 if is_heavy else self._settings.deliveries_max - len(self._under_way)
+
+    @property
+    def _is_half_free(self) -> bool:
+        return (
+            2 * len(self._under_way) < self._settings.deliveries_max
+            and 2 * self._under_way_bytes < _UNDER_WAY_MAX_BYTES
+        )
 
     def check_lane(self, shard: int, sender: str, receiver: str) -> None:
         """Raises ``Overloaded`` where too many messages wait between these streams; the shard is the sender's."""
@@ -203,7 +226,7 @@ class Courier:
         next_us = self._next_us
         served: list[int] = []
         try:
-            while not self._closed and (room := self._settings.deliveries_max - len(self._under_way)) > 0:
+            while not self._closed and (room := self._room):
                 now_us = self._clock.wall_us()
                 served = [shard.shard for shard in self._region.served_shards]
                 shards = [shard for shard in served if next_us.get(shard, 0) <= now_us]
@@ -212,15 +235,16 @@ class Courier:
                 for shard in shards:
                     # What is decided from now on is noted anew, since the page may not have it.
                     next_us[shard] = _NEVER_US
-                self._overtaken.clear()
+                self._meanwhile.clear()
                 page = await self._journal.read_due(shards, until_us=now_us, limit=room, skip=set(self._under_way))
                 for shard in shards:
                     next_us[shard] = min(next_us[shard], page.next_us.get(shard, _NEVER_US))
                 for due in page.items:
-                    if len(self._under_way) >= self._settings.deliveries_max:
+                    meanwhile = self._meanwhile.get((due.stream, due.name, due.lane))
+                    if not self._room:
                         next_us[due.shard] = 0
-                    elif (due.stream, due.name, due.lane) not in self._overtaken:
-                        self._take(due)
+                    elif meanwhile != "taken":
+                        self._take(due, come_since=int(meanwhile == "changed"))
         except JournalError as error:
             _log.warning("courier.nothing_read", why=str(error))
             next_us.clear()
@@ -228,23 +252,22 @@ class Courier:
             self._wake_at(self._clock.wall_us() + int(self._settings.redelivery_first_s * 1e6))
             return
         self._reading = False
-        self._is_full = len(self._under_way) >= self._settings.deliveries_max
+        self._is_full = not self._room
         if not self._is_full:
             # What is due of other shards is for whoever serves them now.
             self._wake_at(min((next_us[shard] for shard in served), default=_NEVER_US))
 
     # ------------------------------------------------------------------------------------------------------- delivery
 
-    def _take(self, due: Due) -> None:
+    def _take(self, due: Due, come_since: int = 0) -> None:
         """It is under way from now on, and delivered in a turn of its own: its receiver may be the entity that is
         telling of it."""
         key = due.stream, due.name, due.lane
         if key in self._under_way or not self._region.shard(due.shard).direct:
             self._due(due.shard, 0)
             return
-        self._under_way[key] = 0
-        if self._reading and len(self._overtaken) < _OVERTAKEN_MAX:
-            self._overtaken.add(key)
+        self._under_way[key] = come_since
+        self._under_way_bytes += _size_bytes(due)
         if not self._taken:
             self._loop.call_soon(self._deliver_taken)
         self._taken.append(due)
@@ -363,7 +386,8 @@ class Courier:
         """Nothing of this is under way any more."""
         if self._under_way.pop((due.stream, due.name, due.lane), 0) or may_have_more:
             self._due(due.shard, 0)
-        if self._is_full and len(self._under_way) <= self._settings.deliveries_max // 2:
+        self._under_way_bytes -= _size_bytes(due)
+        if self._is_full and self._is_half_free:
             self._is_full = False
             self._wake_at(0)
 
@@ -382,7 +406,11 @@ def _settlement(due: Due) -> Settlement:
 
 def _may_have_more(due: Due) -> bool:
     """True if these may not be all messages of the lane."""
+    return len(due.calls) >= _PAGE_MESSAGES or _size_bytes(due) >= _PAGE_BYTES
+
+
+def _size_bytes(due: Due) -> int:
     size_bytes = 0
     for _, call in due.calls:
         size_bytes += len(call)
-    return len(due.calls) >= _PAGE_MESSAGES or size_bytes >= _PAGE_BYTES
+    return size_bytes

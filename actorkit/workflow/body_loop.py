@@ -28,7 +28,7 @@ _CALLS_IN_A_TURN_MAX: Final = 1_000_000
 
 
 class Scheduled(asyncio.TimerHandle):
-    """What ``call_soon`` and ``call_at`` return."""
+    """The handle that ``call_soon`` and ``call_at`` return."""
 
     # It is a TimerHandle to those who ask, and shares nothing with it but the interface.
     __slots__ = ("args", "callback", "context", "when_us")
@@ -193,7 +193,7 @@ class BodyLoop(BareLoop):
         self.tasks.pop(task, None)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """What nobody awaits concerns nobody: a body that wants to know of a failure awaits its task."""
+        """Ignores failures that nobody awaits: a body that wants to know of a failure awaits its task."""
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(

@@ -31,8 +31,8 @@ class Workflow(Generic[P, R]):
     ) -> None:
         if not inspect.iscoroutinefunction(function):
             raise DeclarationError(f"@workflow decorates an async function, not {function!r}")
-        if version < 1:
-            raise DeclarationError(f"the version of {function.__qualname__} is at least 1, not {version}")
+        if type(version) is not int or version < 1:
+            raise DeclarationError(f"the version of {function.__qualname__} is at least 1, and whole, not {version}")
         self.function = function
         self.name = name or function.__name__
         self.version = version
@@ -42,7 +42,7 @@ class Workflow(Generic[P, R]):
         """The entities that its runs are."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
-        """What a run with these arguments begins with. Raises ``TypeError`` where they do not fit."""
+        """Returns the beginning of a run with these arguments. Raises ``TypeError`` where they do not fit."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode(bound)
         check_size(f"what {self.name} is given", arguments, GIVEN_MAX_BYTES)
@@ -54,7 +54,7 @@ class Workflow(Generic[P, R]):
         return RunReference(target, pid, self.beginning, self.signature.reply, made)
 
     def body(self, run: Run, arguments: bytes) -> Coroutine[Any, Any, R]:
-        """What runs. Raises ``TypeError`` where the arguments do not fit any more."""
+        """Returns the body to run. Raises ``TypeError`` where the arguments do not fit any more."""
         bound = self.signature.decode_sent(arguments, b"")
         invoke = self.signature.taking_bound(self.function)
         return cast("Coroutine[Any, Any, R]", invoke(run, *bound))

@@ -132,9 +132,9 @@ class Drive:
         """The history was told that there is no way back."""
         self._commit_stored = False
         self._leaving = False
-        """What the history is told last of this drive is on its way."""
+        """The last save of this drive is on its way."""
         self.tail = Tail(0, f"{shard.unbroken_since}.{runner.begun}", partial(runner.listening.changed, self._stream))
-        """What it has said and not stored."""
+        """The parts that it has published and not stored."""
         self._said = 0
         """So many parts the body has published, and the history knows them."""
         self._timer: asyncio.TimerHandle | None = None

@@ -124,7 +124,7 @@ class Step(Generic[T]):
         self.reply = reply
         """The encoding of its reply."""
         self.future = future
-        """What the body awaits; cancelled where it does not wait any more."""
+        """The future that the body awaits; cancelled where it does not wait any more."""
         self.rests_on = rests_on
         """So many outcomes have to be stored before the step begins."""
         self.committed = False
@@ -166,7 +166,7 @@ class Step(Generic[T]):
 
 
 class _Undo:
-    """What is to be done if a step has happened and its result comes to nothing."""
+    """The call to make if a step has happened and its result comes to nothing."""
 
     __slots__ = ("_by", "_call", "step", "taken")
 
@@ -179,7 +179,7 @@ class _Undo:
         """The body has its result."""
 
     def call(self, outcome: Outcome, result: Any) -> Coroutine[Any, Any, object]:
-        """What takes the step back. Raises ``StepFailed`` where that needs its result, and it may have one."""
+        """Returns the undo. Raises ``StepFailed`` where that needs the step's result, and it may have one."""
         if self._call is not None:
             return self._call
         if outcome.refusal:
@@ -400,7 +400,7 @@ class Execution(Follower):
         return result
 
     def commit(self) -> None:
-        """What has been done up to now stays."""
+        """Keeps what has been done up to now."""
         if not self.committed:
             self.committed, self.committed_after = True, self.told
         for undo in self._undos:

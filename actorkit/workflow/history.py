@@ -73,7 +73,7 @@ class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered
 
 
 class Beginning(msgspec.Struct, frozen=True):
-    """What a run begins with."""
+    """The version and the arguments that a run begins with."""
 
     version: int
     arguments: bytes
@@ -91,7 +91,7 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class Advance(msgspec.Struct, frozen=True):
-    """What has become of a run since the last time."""
+    """The progress of a run since the last time."""
 
     after: bytes
     """The digest of all outcomes that were stored before, as ``chained`` gives it."""
@@ -113,14 +113,14 @@ class Advance(msgspec.Struct, frozen=True):
     refusal: bytes = b""
     not_undone: tuple[tuple[str, str], ...] = ()
     parts: tuple[bytes, ...] = ()
-    """What it has published."""
+    """The parts that it has published."""
     said: int = 0
     """So many of these by the body itself."""
     again: Beginning | None = None
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """What its journal does not say of a run."""
+    """The state of a run beside its outcomes."""
 
     began_at: int
     """The sequence of the event that its history begins with."""
@@ -247,7 +247,7 @@ class RunState(State):
     published: int = 0
     said: int = 0
     next: Beginning | None = None
-    """What it begins with when it has ended."""
+    """Its next beginning, for when it has ended."""
     result: bytes = b""
     refusal: bytes = b""
 

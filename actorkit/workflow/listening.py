@@ -58,7 +58,7 @@ class Source(Protocol):
     """The runs that are under way here."""
 
     def tail(self, stream: str) -> Tail | None:
-        """What a run has said and not stored; ``None``: it is not under way here."""
+        """The parts that a run has published and not stored; ``None``: it is not under way here."""
         ...
 
 
@@ -139,7 +139,7 @@ class Listening:
                 future.set_result(None)
 
     async def _answer(self, asked: PartsAsked) -> PartsTold | None:
-        """What there is, as soon as there is something, or after a while; ``None``: that cannot be told now."""
+        """Returns the parts, as soon as there are any, or after a while; ``None``: that cannot be told now."""
         until_s = self._loop.time() + _WAIT_S
         while True:
             something_new = self._loop.create_future()

@@ -1,4 +1,4 @@
-"""What the body of a workflow is told, one thing at a time: how a step ended, a signal, that time has passed.
+"""Outcomes are told to the body of a workflow, one thing at a time: how a step ended, a signal, that time has passed.
 
 The journal of a run is the list of its outcomes. Pure.
 """

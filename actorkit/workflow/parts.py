@@ -54,9 +54,9 @@ class Tail:
         self._size = 0
         """Of what it has said."""
         self._begun = 0
-        """What it has said begins here."""
+        """Its parts begin here."""
         self._later: list[bytes] = []
-        """What the body has said meanwhile."""
+        """The parts that the body has published meanwhile."""
 
     def say(self, part: bytes) -> None:
         """The body says something."""

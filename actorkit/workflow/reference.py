@@ -92,7 +92,7 @@ class RunReference(Generic[P, R]):
         return self._call("signal", kind.__name__, value, b"" if about is None else digest_of(about))
 
     def parts(self, *, after: int = -1) -> AsyncIterator[Part]:
-        """What the run has published after that offset, and what it publishes, until it has ended.
+        """Yields what the run has published after that offset, and what it publishes, until it has ended.
 
         A part takes the place of all earlier ones from its offset on: so a step that was interrupted, and says
         something else now, is heard right. After a lost connection, go on with the last offset that has come.

@@ -36,7 +36,7 @@ _log = structlog.get_logger("actorkit.workflow")
 _PAGE: Final = 1_000
 _AGAIN_S: Final = 0.1
 _LOOK_AROUND_S: Final = 1.0
-"""What could be stored later is stored after this time, so that others see how far runs are."""
+"""Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
 _codec: Final = entity_type_of(History).codec
 _handlers: Final = entity_type_of(History).handlers
 
@@ -187,7 +187,7 @@ class Runner:
         self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
 
     def tail(self, stream: str) -> Tail | None:
-        """What a run has said and not stored; ``None``: it is not under way here."""
+        """The parts that a run has published and not stored; ``None``: it is not under way here."""
         drive = self._drives.get(stream)
         return None if drive is None else drive.tail
 

@@ -237,6 +237,42 @@ async def test_a_message_with_nothing_before_it_waits_for_no_read_and_comes_once
     assert len(Parrot.tried) == 1
 
 
+async def test_a_message_that_is_sent_while_its_lane_is_read_follows_at_once(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system = await nodes.start(journal)
+    read_due, was_read, may_end = journal.inner.read_due, asyncio.Event(), asyncio.Event()
+
+    async def slowly(shards: list[int], **how: Any) -> DuePage:
+        page = await read_due(shards, **how)
+        if page.items:
+            was_read.set()
+            await may_end.wait()
+        return page
+
+    monkeypatch.setattr(journal.inner, "read_due", slowly)
+    await system.get(Parrot, "a").tell("b", ["1", "2"])
+    await was_read.wait()
+    await system.get(Parrot, "a").tell("b", ["3"])
+    may_end.set()
+    async with asyncio.timeout(1):
+        await eventually(lambda: system.courier.delivered == 3)
+
+
+async def test_large_messages_follow_smaller_ones_at_once_and_few_are_under_way(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("actorkit.sharding.courier._UNDER_WAY_MAX_BYTES", 150_000)
+    system = await nodes.start(journal)
+    under_way: set[int] = set()
+    Parrot.listening = lambda: under_way.add(system.courier.under_way)
+    sizes = [(n, size) for n in range(5) for size in (100_000, 990_000)]
+    await asyncio.gather(*(system.get(Parrot, "a").tell(f"b{n}", ["x" * size]) for n, size in sizes))
+    async with asyncio.timeout(1):
+        await eventually(lambda: system.courier.delivered == 10)
+    assert max(under_way) <= 2
+
+
 async def test_messages_that_never_end_leave_room_for_reminders(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal, deliveries_max=4)
     under_way: set[int] = set()
