@@ -41,7 +41,6 @@ class StepFunction(Generic[P, R]):
         self.attempts = attempts
         self.timeout_s = timeout_s
         self.signature = Signature(function.__module__, function, visible_names(function), bound=False)
-        self._invoke = self.signature.taking_bound(function)
         update_wrapper(self, function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -57,9 +56,8 @@ class StepFunction(Generic[P, R]):
         return result
 
     def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
-        begun: Coroutine[Any, Any, R] = self._invoke(
-            *(self.signature.decode(kept) if isinstance(kept, bytes) else kept)
-        )
+        bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
+        begun: Coroutine[Any, Any, R] = self.signature.taking_bound(self.function)(*bound)
         return begun
 
 

@@ -693,7 +693,7 @@ def test_an_event_that_an_earlier_version_cannot_hold_is_not_stored(event_color:
 
     if words is None:
         stored, read, _ = entity_type_of(House).emitted(Painted(event_color))
-        assert (stored[:2], read) == (("painted", 1), Painted(event_color))
+        assert (stored.type, stored.version, read) == ("painted", 1, Painted(event_color))
     else:
         with pytest.raises(DeclarationError, match=words):
             entity_type_of(House).emitted(Painted(event_color))

@@ -187,7 +187,7 @@ async def test_what_cannot_be_used_is_named_wherever_it_stands(
     ],
 )
 async def test_the_sequences_of_a_page_are_gapless(sequences: list[int], says: str) -> None:
-    name, version, payload = added(1)
+    name, version, payload = msgspec.structs.astuple(added(1))
     page = EventPage.of([(sequence, name, version, payload, 1) for sequence in sequences])
     with pytest.raises(JournalCorrupt, match=says):
         logger_type().fold_page(Log(), "replay/a", page, 0)

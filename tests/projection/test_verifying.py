@@ -26,7 +26,7 @@ class Nothing(State):
         pass
 
 
-class Till(PersistentActor[Nothing, Rung], name="till"):
+class Till(PersistentActor[Nothing, Rung], name="verified-till"):
     @command
     def ring(self, units: int) -> None:
         self.emit(Rung(units))
