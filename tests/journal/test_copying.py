@@ -93,16 +93,19 @@ async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
     await source.close()
 
 
-async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(source: KeptStore, urls: tuple[str, str]) -> None:
+async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
+    source: KeptStore, urls: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     copy = store_at(urls[1])
     await take_shards(source, [0], owner="n1")
+    announce = source.announce
 
-    async def live() -> None:
-        while True:
-            await source.announce("n1", b"")
-            await asyncio.sleep(0.05)
+    async def after_a_beat(member: str, about: bytes) -> object:
+        # Between any two looks, and not by a timer: a beat that is late or still under way would decide the test.
+        await announce("n1", b"")
+        return await announce(member, about)
 
-    living = asyncio.ensure_future(live())
+    monkeypatch.setattr(source, "announce", after_a_beat)
     with pytest.raises(ConfigurationError, match="n1 use"):
         await copy_journal(source, copy, in_use=False, progress=ignored)
     assert not await copy_journal(source, copy, in_use=True, progress=ignored)
@@ -110,7 +113,7 @@ async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(source: Kep
         await copy.open(None)
     await source.append([some_append(RECORDS, stream="pool/0", epoch=2)])
     # It is killed, and nobody has noticed yet.
-    living.cancel()
+    monkeypatch.setattr(source, "announce", announce)
     assert await copy_journal(source, copy, in_use=False, progress=ignored)
     await copy.open(None)
     assert await same_logs(source, copy)
