@@ -316,15 +316,17 @@ class Courier:
             return
         lane, waiting = (due.stream, due.name), self._waiting.get(due.shard, {})
         left = self._under_way[due.stream, due.name, True]
-        if _may_have_more(due):
-            left = max(left, waiting.get(lane, 0) - len(due.calls), 1)
-        waiting.pop(lane, None)
-        if left:
+        counted = waiting.pop(lane, 0)
+        if was_cut := _may_have_more(due):
+            left = max(left, counted - len(due.calls))
+        # Only what is known to wait: of a lane that turns out to be empty nothing is heard again.
+        if left and len(waiting) < _LANES_MAX:
             waiting[lane] = left
-        if left and due.tries:
+        may_have_more = was_cut or left > 0
+        if may_have_more and due.tries:
             self._append(due, lanes=(Lane(due.name, self._clock.wall_us(), 0),))
         else:
-            self._let_go(due, may_have_more=left > 0)
+            self._let_go(due, may_have_more=may_have_more)
 
     def _put_off(self, due: Due, error: BaseException) -> None:
         """It could not be handled: it is tried again later, for longer each time."""

@@ -322,6 +322,14 @@ async def test_too_many_messages_behind_one_that_cannot_be_handled_are_overload(
     assert (await received(system, 11))[-1] == "again"
 
 
+async def test_large_messages_that_were_handled_do_not_count_as_waiting(nodes: Nodes) -> None:
+    system = await nodes.start(lane_max_messages=1)
+    for number in range(1, 4):
+        await system.get(Sender, "s").send_all([(f"{number}" * 40_000, "")])
+        assert len(await received(system, number)) == number
+        await asyncio.sleep(1)
+
+
 async def test_an_entity_may_send_to_itself(nodes: Nodes) -> None:
     system = await nodes.start()
 
