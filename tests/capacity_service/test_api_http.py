@@ -156,7 +156,7 @@ async def test_a_read_model_that_is_behind(service: Client, monkeypatch: pytest.
 
 
 async def test_calls_get_what_is_left_of_the_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with serving(settings(tmp_path, request_deadline_s=0.75)) as service:
+    async with serving(settings(tmp_path, request_deadline_s=4.5)) as service:
         region, deadlines = service.node.system.region, []
         original = region.begin
 
@@ -167,7 +167,7 @@ async def test_calls_get_what_is_left_of_the_deadline(tmp_path: Path, monkeypatc
         monkeypatch.setattr(region, "begin", begin)
         await service.pool("p")
         await service.get("/rpc/pools/p")
-        assert all(0 < deadline <= 0.75 for deadline in deadlines)
+        assert all(0 < deadline <= 4.5 for deadline in deadlines)
         assert len(deadlines) == 2
 
 

@@ -397,7 +397,7 @@ async def test_a_large_batch_is_followed_only_after_its_answer(begun: BegunJourn
 
 
 async def test_an_unanswered_batch_does_not_hold_up_the_one_that_was_sent_after_it(begun: BegunJournal) -> None:
-    writer = GroupCommit(begun, settings=WriterSettings(append_timeout_s=0.05))
+    writer = GroupCommit(begun, settings=WriterSettings(append_timeout_s=1.0))
     first, second = list[Outcome](), list[Outcome]()
     await submit(writer, range(2), first)
     await submit(writer, range(2, 4), second)

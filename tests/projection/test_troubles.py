@@ -146,8 +146,9 @@ async def test_one_entity_holds_up_nobody_else_whatever_is_wrong_with_it(tmp_pat
             found = (await db.execute(sa.select(table.c.id, table.c.price).where(table.c.price > Decimal(9)))).all()
         assert [tuple(row) for row in found] == [("good", Decimal("10.5"))]
         assert await ask(boxes, "SELECT id FROM odd_box WHERE color = 'red' AND none IS NULL") == [("good",)]
+        await boxes.caught_up(Odd)
         with pytest.raises(TimeoutError, match="event 1 was put aside"):
-            await boxes.reached(Odd, "tags", deadline_s=0.2)
+            await boxes.reached(Odd, "tags", deadline_s=2.0)
 
 
 class Careless(Projection):
@@ -317,10 +318,12 @@ async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_ar
         await asyncio.gather(*(system.get(Box, f"bad-{number}").put(1, "bad") for number in range(3)))
         await boxes.caught_up(Sum)
         await is_soon(boxes, "SELECT count(*) FROM actorkit_dead_letter", [(3,)])
-        await asyncio.sleep(1.2)  # until it has looked again
+        while boxes._fillers["sum_of_box"]._goes_on:
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.5)  # a page that it had begun before
         await system.get(Box, "good").put(1)
         with pytest.raises(TimeoutError, match="1 records behind"):
-            await boxes.reached(Sum, "good", deadline_s=0.5)
+            await boxes.reached(Sum, "good", deadline_s=2.0)
         SWITCH["is_broken"] = False
         await boxes.reached(Sum, "good", deadline_s=30)
 

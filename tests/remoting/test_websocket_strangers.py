@@ -22,7 +22,7 @@ from actorkit.wire.frames import handshake_frame
 from tests.remoting.nodes import SECRET, Note
 from tests.remoting.sockets import SocketNode, knocking, started, until
 
-IMPATIENT = RemotingSettings(handshake_timeout_s=0.3)
+IMPATIENT = RemotingSettings(handshake_timeout_s=1.0)
 
 
 async def talks(first: SocketNode, second: SocketNode, *, within_s: float = 5.0) -> None:
@@ -157,7 +157,7 @@ async def test_slow_strangers_are_given_as_long_as_a_handshake_may_take() -> Non
             assert await asyncio.wait_for(ended(silent[0]), 5.0) == b""
             await asyncio.wait_for(ended(slow[0]), 5.0)
             await asyncio.wait_for(upgraded.receive(), 5.0)
-        assert 0.25 < time.monotonic() - began_s < 3.0
+        assert 0.95 < time.monotonic() - began_s < 3.0
 
 
 async def test_a_thousand_idle_connections_keep_no_member_out() -> None:

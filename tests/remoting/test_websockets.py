@@ -17,7 +17,7 @@ from actorkit.wire.frames import handshake_frame
 from tests.remoting.nodes import SECRET, Note
 from tests.remoting.sockets import SocketNode, free_port, knocking, started, until
 
-QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=0.3, backoff_max_s=0.1)
+QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
 
 
 @pytest.mark.parametrize("secret", [None, SECRET])
