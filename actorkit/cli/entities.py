@@ -59,7 +59,8 @@ def history(entity: str, at: str | None, as_json: bool, journal: str) -> None:
     Of each event: when it was, which command has caused it, and the state after it. Nodes may run meanwhile. A TIME is
     as in 2026-01-31T12:00, in UTC unless it says otherwise.
 
-    The state needs the entity's class, whose module is imported from here or from where Python finds it.
+    The state needs the entity's class, whose module is imported from here or from where Python finds it. Runs of
+    workflows are shown without a state.
     """
 
     async def show(store: Store) -> None:

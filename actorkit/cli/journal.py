@@ -20,7 +20,6 @@ from actorkit.cli.opened import (
     with_journal,
     with_store,
 )
-from actorkit.errors import ActorkitError
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -205,7 +204,7 @@ def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
         )
     try:
         return work(store.file)
-    except (ActorkitError, OSError, sqlite3.Error) as error:
+    except sqlite3.Error as error:
         raise click.ClickException(str(error)) from error
 
 

@@ -274,7 +274,7 @@ class Membership:
             self.myself = msgspec.structs.replace(self.myself, status=Status.UP)
 
     def _judge(self, now_s: float) -> None:
-        """True if this node is one of those that have to go, since some do not reach each other."""
+        """Finds out if this node is one of those that have to go, since some do not reach each other."""
         if self.myself.status is Status.JOINING:
             return
         fresh_s = now_s - self._settings.announce_s - _SOON_S

@@ -225,11 +225,11 @@ class Filler:
         async with self._engine.connect() as db:
             return _positions_in(await db.scalar(self._read_cursors)), await self._waiting(db)
 
-    async def _worth_asking(self, heads: Mapping[int, int]) -> None:
+    async def _worth_asking(self, heads: Mapping[int, int], at_most_s: float = _ASK_S) -> None:
         """Waits while this process is on its way there itself, which asking the database would only hold up."""
         mine = {shard: head for shard, head in heads.items() if shard in self._shards}
         with suppress(TimeoutError):
-            async with asyncio.timeout(_ASK_S):
+            async with asyncio.timeout(at_most_s):
                 while self._goes_on and not _has(self._positions, mine):
                     await self._has_moved.wait()
 
@@ -580,7 +580,7 @@ class Filler:
             async with asyncio.timeout(deadline_s):
                 await self._has_looked.wait()
                 while True:
-                    await self._worth_asking({shard: head})
+                    await self._worth_asking({shard: head}, min(_ASK_S, deadline_s / 2))
                     cursors, waiting = await self._how_far()
                     if self._lost:
                         why = self._lost

@@ -46,6 +46,8 @@ Text = Annotated[str, Body(embed=True, min_length=1)]
 async def refuse(_: Request, error: Exception) -> JSONResponse:
     """An entity or a run has said no (409), an id is none (400), or it has not answered: then ask again."""
     problem = Problem.of(error)
+    if problem.status == 500:
+        raise error  # unforeseen: the server logs it
     return JSONResponse({"detail": problem.detail}, problem.status, problem.headers)
 
 
