@@ -20,13 +20,9 @@ __all__ = [
     "first_calls",
     "leaves_record",
     "note_run",
-    "owes",
-    "owing_refusal",
-    "refusal",
     "refusals",
     "runs_after",
     "shards_of_new",
-    "storable",
 ]
 
 NUMBER_BITS: Final = 12
@@ -117,41 +113,34 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
     """Why a journal never stores some appends of a batch, by their places in it. ``strict``: looks at everything."""
     refused: dict[int, str] = {}
     for n, append in enumerate(batch):
-        why = refusal(append, shards=shards, payload_max_bytes=payload_max_bytes)
-        if why is None and strict:
-            why = storable(append)
-        # As ``owes`` says, without a call for each.
-        if why is None and (append.sends or append.reminders or append.lanes or append.settles or append.run):
-            why = owing_refusal(append, payload_max_bytes=payload_max_bytes)
+        size_bytes, why = len(append.metadata) + len(append.outcome or b""), None
+        for event in append.events:
+            size_bytes += len(event.payload)
+        if append.sends or append.reminders or append.lanes or append.settles or append.run:
+            why = _owing_refusal(append, payload_max_bytes)
+        elif not append.events and append.outcome is None:
+            why = "there is nothing to store: neither an event nor an outcome, nothing that is owed, and no run"
+        if size_bytes > payload_max_bytes:
+            why = _too_large(append, payload_max_bytes) or why
+        if not 0 <= append.shard < shards:
+            why = f"there is no shard {append.shard}: the journal has {shards}"
+        if strict:
+            why = why or _unstorable(append)
         if why is not None:
             refused[n] = why
     return refused
 
 
-def refusal(append: Append, *, shards: int, payload_max_bytes: int) -> str | None:
-    """Why a journal never stores this append, or ``None`` if it does. Cheap: every append passes here."""
-    for event in append.events:
-        if len(event.payload) > payload_max_bytes:
-            return f"the payload of {event.type} has {len(event.payload)} bytes: at most {payload_max_bytes} are stored"
-    if len(append.metadata) > payload_max_bytes:
-        return f"the metadata has {len(append.metadata)} bytes: at most {payload_max_bytes} are stored"
-    outcome = append.outcome
-    if outcome is not None and len(outcome) > payload_max_bytes:
-        return f"the outcome has {len(outcome)} bytes: at most {payload_max_bytes} are stored"
-    if outcome is None and not append.events and not owes(append):
-        return "there is nothing to store: neither an event nor an outcome, nothing that is owed, and no run"
-    if not 0 <= append.shard < shards:
-        return f"there is no shard {append.shard}: the journal has {shards}"
+def _too_large(append: Append, payload_max_bytes: int) -> str | None:
+    parts = [(f"payload of {event.type}", event.payload) for event in append.events]
+    for name, part in (*parts, ("metadata", append.metadata), ("outcome", append.outcome or b"")):
+        if len(part) > payload_max_bytes:
+            return f"the {name} has {len(part)} bytes: at most {payload_max_bytes} are stored"
     return None
 
 
-def owes(append: Append) -> bool:
-    """True if the append sends, reminds, settles, says when lanes are tried, or what a run does."""
-    return bool(append.sends or append.reminders or append.lanes or append.settles or append.run)
-
-
-def owing_refusal(append: Append, *, payload_max_bytes: int) -> str | None:
-    """The same as ``refusal`` about what ``owes`` asks for: most appends have nothing of it."""
+def _owing_refusal(append: Append, payload_max_bytes: int) -> str | None:
+    """Says what is wrong with messages, reminders, settlement or run: most appends have none of these."""
     sends, settles, run = append.sends, append.settles, append.run
     if append.key is not None and not leaves_record(append):
         return "a key needs a record: give an outcome with it"
@@ -181,11 +170,11 @@ def owing_refusal(append: Append, *, payload_max_bytes: int) -> str | None:
     return None
 
 
-def storable(append: Append) -> str | None:
+def _unstorable(append: Append) -> str | None:
     """Why an engine cannot represent this append, or ``None`` if it can.
 
     Engines store text as UTF-8 and numbers in 64 bits. Violations are so rare that the hot path does not look for
-    them: a backend calls this when a batch turned out not to be representable, to find out which append it was.
+    them: a backend asks for this when a batch turned out not to be representable, to find out which append it was.
     """
     texts = [append.stream, append.key or "", *(event.type for event in append.events)]
     numbers = [append.time_us, append.expected, append.epoch, *(event.version for event in append.events)]

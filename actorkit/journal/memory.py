@@ -18,10 +18,8 @@ from actorkit.journal.checks import (
     STARTS_MAX_BYTES,
     first_calls,
     leaves_record,
-    owing_refusal,
-    refusal,
+    refusals,
     shards_of_new,
-    storable,
 )
 from actorkit.journal.protocols import (
     ANY,
@@ -166,14 +164,12 @@ class MemoryJournal:
 
     async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
         self._check_open()
-        return [self._append(append) for append in batch]
+        refused = refusals(
+            batch, shards=len(self._shards), payload_max_bytes=self._capabilities.payload_max_bytes, strict=True
+        )
+        return [Refused(refused[n]) if n in refused else self._append(append) for n, append in enumerate(batch)]
 
     def _append(self, append: Append) -> AppendResult:
-        payload_max_bytes = self._capabilities.payload_max_bytes
-        why = refusal(append, shards=len(self._shards), payload_max_bytes=payload_max_bytes)
-        why = why or owing_refusal(append, payload_max_bytes=payload_max_bytes) or storable(append)
-        if why is not None:
-            return Refused(why)
         unfit = self._fenced(append) or self._conflicting(append)
         if unfit is not None:
             return unfit

@@ -15,7 +15,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalUnavailable
-from actorkit.journal.checks import NUMBER_BITS, leaves_record, note_run, owes, refusals
+from actorkit.journal.checks import NUMBER_BITS, leaves_record, note_run, refusals
 from actorkit.journal.postgres_connections import Connections, Contradiction, Unstorable
 from actorkit.journal.postgres_schema import POSITION_BITS
 from actorkit.journal.protocols import (
@@ -103,27 +103,21 @@ class Appender:
         for _ in range(_TRIES_MAX):
             await self._look(rest)
             plan = _Plan(self._shards, self._streams, gone)
-            results = [Refused(refused[n]) if n in refused else plan.add(n, append) for n, append in enumerate(batch)]
-            if not plan.heads:
-                return results
-            statement, arguments = plan.statement()
             try:
-                remarks: list[tuple[str, int]] = await self._connections.write(statement, *arguments)
-            except AppendUncertain:
-                self._shards.clear()
+                results = plan.add(batch, refused)
+                remarks: list[tuple[str, int]] = await self._connections.write(*plan.statement()) if rest else []
+            except BaseException:
+                plan.abandon()
                 raise
             if all(what == "behind" for what, _ in remarks):
-                self._take_over(plan)
                 for _, which in remarks:
                     result = results[which]
                     assert isinstance(result, Appended)
                     results[which] = Appended(result.position)
+                forget_oldest(self._streams, self._settings.streams_cached_max)
                 return results
-            for what, which in remarks:
-                if what == "gone":
-                    gone.add(which)
-                else:
-                    self._shards.pop(which, None)
+            plan.abandon()
+            gone.update(which for what, which in remarks if what == "gone")
         place = self._connections.place
         raise JournalUnavailable(
             f"{place}: somebody else appends under the same epochs all the time: nothing was stored"
@@ -142,6 +136,9 @@ class Appender:
                 continue
             if append.expected != ANY or leaves_record(append):
                 names[append.stream] = append.shard
+            else:
+                # Nobody asks for its number or sequence, and no shard is in state 0.
+                streams.setdefault(append.stream, KnownStream(append.stream, 0, 0, 0))
         if not wanted and not names:
             return
         wanted.update(names.values())
@@ -159,28 +156,20 @@ class Appender:
             id, sequence = known.get(text.encode(), (0, 0))
             streams[text] = KnownStream(text, id, sequence, shards[number].state)
 
-    def _take_over(self, plan: _Plan) -> None:
-        """Remembers what was stored, and forgets the streams that were looked up longest ago."""
-        for number, head in plan.heads.items():
-            self._shards[number].head = head
-        for name, (id, sequence) in plan.streams.items():
-            stream = self._streams[name]
-            stream.id, stream.sequence = id, sequence
-        forget_oldest(self._streams, self._settings.streams_cached_max)
-
 
 class _Plan:
-    """The results of a batch and what is to be stored for them, if what is remembered is right."""
+    """The results of a batch and what is to be stored for them, if what is remembered is right.
+
+    It advances the remembered shards and streams as it goes: where it is not stored, it has to be abandoned.
+    """
 
     def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream], gone: set[int]) -> None:
         """``gone``: the appends of which the server does not have what they settle."""
         self._gone = gone
-        self.heads: dict[int, int] = {}
-        """The heads after the batch of all shards that it concerns, also of those where nothing is stored."""
-        self.streams: dict[str, tuple[int, int]] = {}
-        """Number and sequence after the batch of the streams that it writes."""
+        self._heads: dict[int, int] = {}
+        """The heads before the batch of all shards that it concerns, also of those where nothing is stored."""
         self._shards = shards
-        self._known = streams
+        self._streams = streams
         self._created: list[tuple[int, bytes]] = []
         self._records: list[tuple[Any, ...]] = []
         self._settled: list[tuple[int, bool, bytes, bytes, int]] = []
@@ -190,47 +179,69 @@ class _Plan:
         self._there: dict[tuple[bool, str, str], dict[int, bool]] = {}
         """Messages and reminders that the batch itself has sent, set or handled so far: are they there?"""
 
-    def add(self, n: int, append: Append) -> AppendResult:
-        """Decides about the next append, the batch's ``n``-th."""
-        shard = self._shards[append.shard]
-        head = self.heads.setdefault(append.shard, shard.head)
-        if append.epoch != shard.epoch or shard.epoch == 0:
-            return Fenced(shard.epoch)
-        expected, events = append.expected, append.events
-        id, sequence = self.streams.get(append.stream) or (0, 0)
-        if not id and (known := self._known.get(append.stream)) is not None:
-            id, sequence = known.id, known.sequence
-        if expected != sequence and (expected != ANY or events):
-            return Conflict(sequence)
-        last = head + (len(events) or leaves_record(append))
-        if owes(append):
-            if append.settles is not None and not self._settle(n, append):
-                return Gone()
-            self._owe(n, append, last)
-            note_run(self._runs, append)
-        if last > head:
-            self._record(append, (append.shard << POSITION_BITS) + head + 1, id, sequence)
-            if append.forms:
-                self._forms.update(append.forms)
-            self.heads[append.shard] = last
-        return Appended(last, bool(append.sends))
+    def add(self, batch: Sequence[Append], refused: dict[int, str]) -> list[AppendResult]:
+        """Decides about each append in its turn. ``refused``: why some are never stored, by their places."""
+        results: list[AppendResult] = []
+        shards, streams, heads = self._shards, self._streams, self._heads
+        for n, append in enumerate(batch):
+            if n in refused:
+                results.append(Refused(refused[n]))
+                continue
+            shard, stream = shards[append.shard], streams[append.stream]
+            heads.setdefault(append.shard, shard.head)
+            if append.epoch != shard.epoch or shard.epoch == 0:
+                results.append(Fenced(shard.epoch))
+            elif append.expected != stream.sequence and (append.expected != ANY or append.events):
+                results.append(Conflict(stream.sequence))
+            elif append.settles is not None and not self._settle(n, append):
+                results.append(Gone())
+            else:
+                if append.events or leaves_record(append):
+                    self._record(append, shard, stream)
+                if append.sends or append.reminders or append.lanes or append.run:
+                    self._owe(n, append, shard.head)
+                    note_run(self._runs, append)
+                results.append(Appended(shard.head, bool(append.sends)))
+        return results
 
-    def _record(self, append: Append, log: int, id: int, sequence: int) -> None:
-        """Adds the rows of an append, from that place in the logs on. The last one carries key and outcome."""
+    def abandon(self) -> None:
+        """Forgets its shards, and thereby their streams: they are looked up again."""
+        for number in self._heads:
+            del self._shards[number]
+
+    def _record(self, append: Append, shard: KnownShard, stream: KnownStream) -> None:
+        """Adds the rows of an append, and advances shard and stream. The last row carries key and outcome."""
         events, time_us, epoch, metadata = append.events, append.time_us, append.epoch, append.metadata
+        log = (append.shard << POSITION_BITS) + shard.head
+        id, sequence = stream.id, stream.sequence
         if not id:
-            id = log
+            id = stream.id = log + 1
             self._created.append((id, append.stream.encode()))
+        if append.forms:
+            self._forms.update(append.forms)
         key = None if append.key is None else append.key.encode()
-        records, last = self._records, sequence + len(events)
         if not events:
-            records.append((log, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
+            self._records.append((log + 1, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
+        shard.head += len(events) or 1
+        last = stream.sequence = sequence + len(events)
         for event in events:
-            sequence += 1
-            row = log, id, sequence, event.version, time_us, epoch, event.type.encode(), event.payload, metadata
-            records.append(row + ((key, append.outcome) if sequence == last else (None, None)))
             log += 1
-        self.streams[append.stream] = id, sequence
+            sequence += 1
+            self._records.append(
+                (
+                    log,
+                    id,
+                    sequence,
+                    event.version,
+                    time_us,
+                    epoch,
+                    event.type.encode(),
+                    event.payload,
+                    metadata,
+                    key if sequence == last else None,
+                    append.outcome if sequence == last else None,
+                )
+            )
 
     def _settle(self, n: int, append: Append) -> bool:
         settles, stream = append.settles, append.stream
@@ -266,15 +277,14 @@ class _Plan:
         for target, at_us, tries in append.lanes:
             owed.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
 
-    def statement(self) -> tuple[str, list[Any]]:
-        """Returns the statement that stores it, with its arguments."""
+    def statement(self) -> tuple[Any, ...]:
+        """Returns the statement that stores it, followed by its arguments."""
         known = self._shards
-        if len(self._records) == len(self.heads) == 1 and not (
+        shards = [(number, known[number].epoch, head, known[number].head) for number, head in self._heads.items()]
+        if len(self._records) == len(shards) == 1 and not (
             self._created or self._settled or self._owed or self._forms or self._runs
         ):
-            ((number, head),) = self.heads.items()
-            return _APPEND_ONE, [number, known[number].epoch, known[number].head, head, *self._records[0]]
-        shards = [(number, known[number].epoch, known[number].head, head) for number, head in self.heads.items()]
+            return _APPEND_ONE, *shards[0], *self._records[0]
         # In order, so that two processes that store the same ones never wait for each other.
         forms = [
             (type.encode(), event.encode(), version, form.encode(), release)
@@ -284,4 +294,4 @@ class _Plan:
             (stream.encode(), type.encode(), phase.encode(), step.encode(), begun, changed, tries, why.encode(), shard)
             for stream, type, phase, step, begun, changed, tries, why, shard in self._runs.values()
         ]
-        return _APPEND, [shards, self._settled, self._created, self._records, self._owed, forms, runs]
+        return _APPEND, shards, self._settled, self._created, self._records, self._owed, forms, runs

@@ -110,7 +110,6 @@ class Appender:
             batch, shards=self._shard_count, payload_max_bytes=self._settings.payload_max_bytes, strict=strict
         )
         rest = [append for n, append in enumerate(batch) if n not in refused] if refused else batch
-        # As ``owes`` says, without a call for each.
         owing = [each for each in rest if each.sends or each.reminders or each.lanes or each.settles or each.run]
         self._load_shards(db, {append.shard for append in rest})
         self._load_streams(db, rest)

@@ -47,7 +47,7 @@ class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
     signature: Signature
     name: str
     invoke: Any
-    """The function, or what calls it with bound arguments where some are keyword-only."""
+    """The function, as ``Signature.taking_copies`` gives it."""
 
 
 NO_TRACE: Final = Trace()
@@ -82,8 +82,8 @@ class Call(Coroutine[Any, Any, R]):
     """
 
     __slots__ = (
-        "_args",
         "_steps",
+        "args",
         "attempt",
         "begun_s",
         "bucket",
@@ -119,12 +119,11 @@ class Call(Coroutine[Any, Any, R]):
         key: str | None = None,
         deadline_s: float | None = None,
     ) -> None:
-        """``args`` are as ``Signature.bind`` gives them."""
+        """``args`` are as ``Signature.bind`` gives them; nobody changes them."""
         self.target = target
         self.pid = pid
         self.handler = handler
-        # A handler may change what is not a value, and may run again: it gets fresh copies each time.
-        self._args = args if handler.signature.arguments_are_values else handler.signature.encode(args)
+        self.args = args
         self.key = key
         self.deadline_s = deadline_s
         self.progress: Progress = "made"
@@ -191,20 +190,9 @@ class Call(Coroutine[Any, Any, R]):
     # ---------------------------------------------------------------------------------------------------- what it asks
 
     @property
-    def args(self) -> tuple[Any, ...]:
-        """The arguments for one run of the handler."""
-        held = self._args
-        return held if type(held) is tuple else self.handler.signature.decode(held)  # type: ignore[arg-type]
-
-    @args.setter
-    def args(self, args: tuple[Any, ...]) -> None:
-        self._args = args if self.handler.signature.arguments_are_values else self.handler.signature.encode(args)
-
-    @property
     def encoded_args(self) -> bytes:
         """The arguments as they travel and are stored."""
-        held = self._args
-        return self.handler.signature.encode(held) if isinstance(held, tuple) else held
+        return self.handler.signature.encode(self.args)
 
     @property
     def digest(self) -> bytes:

@@ -18,7 +18,7 @@ from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.events import Event, EventCodec
+from actorkit.persistence.events import Event, EventCodec, unfit
 from actorkit.persistence.forms import Form, form_of
 from actorkit.persistence.published import Published
 from actorkit.persistence.signatures import Signature
@@ -53,9 +53,12 @@ class EntityType:
         self.handlers = _handlers(cls, namespace)
         self.published = _published(cls, namespace)
         self._apply: dict[type[Event], Callable[[Any, Any], None]] = dict(state.appliers)
-        self._emitted = {event: (event.event_name, event.event_version, self._apply[event]) for event in events}
+        self._emitted = {
+            event: (event.event_name, event.event_version, self.codec.encodings[event], self._apply[event])
+            for event in events
+        }
         self._known = {
-            (event.event_name, event.event_version): (self.codec.decoder_of(event), apply)
+            (event.event_name, event.event_version): (self.codec.encodings[event].decode, apply)
             for event, apply in self._apply.items()
         }
         self._known["", 0] = _nothing, _nothing
@@ -73,8 +76,11 @@ class EntityType:
                 f"{self.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
                 "PersistentActor[State, Events]"
             )
-        name, version, apply = known
-        payload, stored = self.codec.encode(event)
+        name, version, encoding, apply = known
+        try:
+            payload, stored = encoding.store(event)
+        except TypeError as error:
+            raise unfit(event, error) from error
         if cls.event_downcaster is not None:
             version, payload, stored = self.codec.lower(stored, payload)
         return NewEvent(name, version, payload), stored, apply
@@ -199,7 +205,7 @@ def _handlers(cls: type[Any], namespace: Mapping[str, Any]) -> dict[str, Handler
         declared = getattr(cls, name, None)
         if isinstance(declared, HandlerDeclaration):
             signature = Signature(cls.__qualname__, declared.function, namespace)
-            invoke = signature.taking_bound(declared.function)
+            invoke = signature.taking_copies(declared.function)
             handlers[name] = Handler(declared.kind, signature, name, invoke)
     return handlers
 

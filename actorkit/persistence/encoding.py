@@ -121,7 +121,7 @@ class Encoding:
         if len(data) > CONTENT_MAX_BYTES:
             check_size(name or "what is given", data)
         # A text may have been given as a date, a number as an enum's member: the codec takes them, and they differ.
-        if not (type(value) in self._exact and value == kept) and not self.is_plain(value):
+        if kept is not value and not (type(value) in self._exact and value == kept) and not self.is_plain(value):
             why = altered(value, kept, name)
             if why is not None:
                 raise TypeError(why)

@@ -36,9 +36,7 @@ from actorkit.journal.protocols import (
     Fenced,
     Gone,
     Lane,
-    NewEvent,
     Refused,
-    Reminder,
     Sending,
 )
 from actorkit.logs import here
@@ -225,7 +223,13 @@ class Entity:
         here.turn = turn
         try:
             turn.run(self.actor)
-            self._conclude(turn, caller, then)
+            ending = turn.ending
+            if ending is None:
+                self._accept(turn, caller, then)
+            elif isinstance(ending, Rejected):
+                self._reject(turn, caller, then, ending)
+            else:
+                self._fail(turn, caller, ending)
         except Exception as error:  # noqa: BLE001 - a defect of ours ends this call, and nothing that others wait for
             _log.critical("entity.crashed", handler=turn.call.handler.name, exc_info=error)
             caller.give_up(f"the entity crashed with {error!r}")
@@ -242,39 +246,56 @@ class Entity:
 
     # -------------------------------------------------------------------------------------------------------- conclude
 
-    def _conclude(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
-        """The handler has ended: its answer goes to the gate, what it has decided to the journal."""
-        ending, epoch, counters = turn.ending, self.shard.epoch, self.services.counters
-        if ending is None:
-            if turn.call.handler.kind == "command":
-                counters.commands += 1
-            else:
-                counters.queries += 1
-        elif isinstance(ending, Rejected):
-            counters.rejected += 1
+    def _accept(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
+        """The handler has replied: its answer goes to the gate, what it has decided to the journal."""
+        call, events = turn.call, turn.events
+        if call.handler.kind == "command":
+            self.services.counters.commands += 1
         else:
-            self._fail(turn, caller, ending)
-            return
+            self.services.counters.queries += 1
+        if not events and (turn.sends or turn.reminders):
+            events.append(NO_EVENT)
+            self.sequence += 1
         try:
-            append = self._append(turn, epoch, ending)
-            # A message that is refused has been handled all the same.
-            told = ending if turn.settles is None else None
-            answer = Answer(caller, turn.reply, told, epoch, self.sequence, append, append is None, then)
-            if append is not None and append.events:
+            outcome = append = None
+            if turn.settles is None and (events or call.key is not None):
+                outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
+            if outcome or turn.settles or turn.note:
+                append = self._append(turn, outcome)
+            answer = Answer(caller, turn.reply, None, self.shard.epoch, self.sequence, append, append is None, then)
+            if append is not None and events:
                 self._note_state(answer, append)
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
             self._fail(turn, caller, turn.failure(error))
             return
-        if ending is not None and turn.events:
-            # What is to be stored of it, the refusal alone, is for the successor.
-            self._hold(answer)
-            self.end(doubt=False)
-        elif append is None:
+        if append is not None:
+            self._submit(answer, append)
+        else:
             caller.progress = "queued"
             answer.size_bytes = len(turn.encoded)
             self.answer_from_memory(answer)
-        else:
+
+    def _reject(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None, refusal: Rejected) -> None:
+        """The handler has refused: only that is stored, and only of a message or under a key."""
+        self.services.counters.rejected += 1
+        call, append = turn.call, None
+        if turn.settles is not None:
+            settles = msgspec.structs.replace(turn.settles, refusal=encode_rejection(b"", refusal))
+            append = self._append(Turn(self, call, turn.time_us, settles), None)
+        elif call.key is not None and refusal.remembered:
+            append = self._append(Turn(self, call, turn.time_us), encode_rejection(call.digest, refusal))
+        # A message that is refused has been handled all the same.
+        told = refusal if turn.settles is None else None
+        answer = Answer(caller, None, told, self.shard.epoch, self.sequence, append, append is None, then)
+        if turn.events:
+            # The state has been touched: the successor stores the refusal.
+            self._hold(answer)
+            self.end(doubt=False)
+        elif append is not None:
             self._submit(answer, append)
+        else:
+            caller.progress = "queued"
+            self.answer_from_memory(answer)
 
     def _fail(self, turn: Turn, caller: Call[Any], ending: CallError) -> None:
         """Nothing of what the handler has decided is kept, nor the memory that it may have touched."""
@@ -290,62 +311,38 @@ class Entity:
         self._hold(Answer(caller, None, ending, self.shard.epoch, self.sequence, durable=True))
         self.end(doubt=False)
 
-    def _append(self, turn: Turn, epoch: int, refusal: Rejected | None) -> Append | None:
-        """Returns what is to be stored of a turn, if anything."""
-        call, settles = turn.call, turn.settles
-        events: tuple[NewEvent, ...] = ()
-        sends: tuple[Sending, ...] = ()
-        reminders: tuple[Reminder, ...] = ()
-        lanes: tuple[Lane, ...] = ()
-        outcome: bytes | None = None
-        if refusal is None:
-            events = tuple(turn.events)
-            if turn.sends is not None or turn.reminders is not None:
-                sends, reminders = tuple(turn.sends or ()), tuple(turn.reminders.values() if turn.reminders else ())
-                if not events:
-                    events = (NO_EVENT,)
-                    self.sequence += 1
-                wall_us = self.services.clock.wall_us()
-                if sends and turn.time_us > wall_us:
-                    # The clock has been set back: messages do not wait until it shows the entity's time.
-                    lanes = _lanes_due_at(wall_us, sends)
-            if settles is None and (events or call.key is not None):
-                outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
-        elif settles is not None:
-            settles = msgspec.structs.replace(settles, refusal=encode_rejection(b"", refusal))
-        elif call.key is not None and refusal.remembered:
-            outcome = encode_rejection(call.digest, refusal)
-        if outcome is None and settles is None and turn.note is None:
-            return None
-        trace = call.trace
-        metadata = Metadata(
-            call.command_id,
-            call.handler.name,
-            trace.correlation or call.command_id,
-            trace.causation,
-            trace.trace_parent,
-        )
+    def _append(self, turn: Turn, outcome: bytes | None) -> Append:
+        """Returns what is to be stored of a turn."""
+        call, events, forms = turn.call, turn.events, self.services.forms
+        trace, id = call.trace, call.command_id
+        metadata = Metadata(id, call.handler.name, trace.correlation or id, trace.causation, trace.trace_parent)
         self.time_us = turn.time_us
-        forms = self.services.forms
         if forms.lowered:
             forms.check_lowered(self.pid.type, events)
         return Append(
             self.shard.shard,
-            epoch,
+            self.shard.epoch,
             self.stream,
             self.sequence - len(events),
-            events,
+            tuple(events),
             turn.time_us,
             encode_metadata(metadata),
             call.key,
             outcome,
-            sends,
-            reminders,
-            settles,
-            lanes,
+            () if turn.sends is None else tuple(turn.sends),
+            () if turn.reminders is None else tuple(turn.reminders.values()),
+            turn.settles,
+            () if turn.sends is None else self._lanes(turn.sends),
             forms.of(self.pid.type, events) if forms.unstored else (),
-            turn.note if refusal is None else None,
+            turn.note,
         )
+
+    def _lanes(self, sends: list[Sending]) -> tuple[Lane, ...]:
+        """Makes messages due now where the clock has been set back: they do not wait for the entity's time."""
+        wall_us = self.services.clock.wall_us()
+        if self.time_us <= wall_us:
+            return ()
+        return tuple(Lane(target, wall_us, 0) for target in {sending.target: None for sending in sends})
 
     def _note_state(self, answer: Answer, append: Append) -> None:
         """Takes the values and the snapshot that show the state at this very version; they are let out with the
@@ -379,7 +376,8 @@ class Entity:
         if answers is None:
             answers = self.answers = deque()
         answers.append(answer)
-        self.services.answers_bytes += answer.size_bytes
+        if answer.size_bytes:
+            self.services.answers_bytes += answer.size_bytes
 
     def _submit(self, answer: Answer, append: Append) -> None:
         self._hold(answer)
@@ -459,7 +457,8 @@ class Entity:
                 self._confirm(answer)
                 return
             answers.popleft()
-            self.services.answers_bytes -= answer.size_bytes
+            if answer.size_bytes:
+                self.services.answers_bytes -= answer.size_bytes
             if not answers:
                 self.answers = None
             self.let_out(answer)
@@ -583,10 +582,6 @@ class Entity:
         calls += [call for call in self.waiting or () if call.queue_again()]
         self.answers = self.waiting = None
         return calls
-
-
-def _lanes_due_at(at_us: int, sends: tuple[Sending, ...]) -> tuple[Lane, ...]:
-    return tuple(Lane(target, at_us, 0) for target in {sending.target: None for sending in sends})
 
 
 def _nobody(_: Entity) -> None:

@@ -22,7 +22,7 @@ from actorkit.errors import DeclarationError, EventError, UndecodableEvent, Unkn
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.persistence.meaning import altered
 
-__all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
+__all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "unfit", "upcasts"]
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
@@ -160,7 +160,7 @@ class EventCodec:
 
     def __init__(self, events: Iterable[type[Event]]) -> None:
         self.by_name: dict[str, type[Event]] = {}
-        self._by_class: dict[type[Event], Encoding] = {}
+        self.encodings: dict[type[Event], Encoding] = {}
         self._current: dict[tuple[str, int], Callable[[bytes], Any]] = {}
         for event in events:
             known = self.by_name.get(event.event_name)
@@ -170,12 +170,8 @@ class EventCodec:
                     f"{event.event_name!r}: give one another, as in class {event.__name__}(Event, name='...')"
                 )
             self.by_name[event.event_name] = event
-            encoding = self._by_class[event] = Encoding(event, f"event {event.__qualname__} cannot be encoded")
+            encoding = self.encodings[event] = Encoding(event, f"event {event.__qualname__} cannot be encoded")
             self._current[event.event_name, event.event_version] = encoding.decode
-
-    def decoder_of(self, event: type[Event]) -> Callable[[bytes], Any]:
-        """Decodes events of this class in its current version; raises whatever msgspec raises."""
-        return self._by_class[event].decode
 
     def encode(self, event: Event) -> tuple[bytes, Any]:
         """The bytes to be stored, and the event as every later replay will see it.
@@ -184,7 +180,7 @@ class EventCodec:
         would come back as another: what could not be read again must not be written.
         """
         cls = type(event)
-        encoding = self._by_class.get(cls)
+        encoding = self.encodings.get(cls)
         if encoding is None:
             raise DeclarationError(
                 f"{cls.__qualname__} is not among the declared events ({', '.join(sorted(self.by_name))}): "
@@ -193,7 +189,7 @@ class EventCodec:
         try:
             return encoding.store(event)
         except TypeError as error:
-            raise DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}") from error
+            raise unfit(event, error) from error
 
     def lower(self, event: Event, payload: bytes) -> tuple[int, bytes, Any]:
         """An encoded event in the version that ``downcasts`` declares, and as it will be read from that.
@@ -255,6 +251,11 @@ class EventCodec:
                 raise refuse(UndecodableEvent, f"{_named(upcaster, step)} returned {what}, not the event's members")
             members = lifted
         return msgspec.convert(members, event)
+
+
+def unfit(event: Event, error: TypeError) -> DeclarationError:
+    """Returns the error for an event that its encoding refuses."""
+    return DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}")
 
 
 def _named(upcaster: Upcaster, step: int) -> str:

@@ -130,7 +130,7 @@ class Sources:
                 self.types[each.name] = each
                 self._handlers[each.name, event.event_name] = handler
                 self._prefixes[event.event_name] = (*self._prefixes.get(event.event_name, ()), f"{each.name}/")
-                decode = each.codec.decoder_of(event)
+                decode = each.codec.encodings[event].decode
                 self._current[each.name, event.event_name, event.event_version] = decode, handler
 
     @property

@@ -158,6 +158,9 @@ class SharedSpec(StoreSpec):
         assert [record.position for record in log] == list(range(1, 2 * _ROUNDS + 1))
         assert await store.append([some_append(0, stream="pool/b")]) == [Conflict(_ROUNDS)]
         assert await other.append([some_append(_ROUNDS, stream="pool/a")]) == [Appended(2 * _ROUNDS + 1)]
+        # Each has just written the stream itself, and must not go by what it remembers of that.
+        for more, writer in enumerate((store, other, store), 1):
+            assert await writer.append([some_append(_ROUNDS + more)]) == [Appended(2 * _ROUNDS + 1 + more)]
 
     async def test_messages_between_processes_are_all_delivered_once(self, store: Store, other: Store) -> None:
         """The lane empties while the sender puts something into it: no message may be left without one."""

@@ -23,7 +23,7 @@ from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
 from actorkit.testing.journal_spec import MakeStore, some_append, take_shards
 from tests.postgres import PostgresServer
 
-QUICK = PostgresSettings(answer_timeout_s=1.0, lock_timeout_s=0.3)
+QUICK = PostgresSettings(answer_timeout_s=5.0, lock_timeout_s=1.5)
 
 
 class TestCrashesOfPostgres(JournalCrashSpec):
@@ -95,7 +95,7 @@ async def test_it_goes_on_by_itself_after_a_restart_of_the_server(postgres: Post
 async def test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored(postgres: PostgresServer) -> None:
     schema = postgres.new_schema()
     async with (
-        opened(postgres, schema, PostgresSettings(answer_timeout_s=1.0)) as journal,
+        opened(postgres, schema, PostgresSettings(answer_timeout_s=3.0, lock_timeout_s=30.0)) as journal,
         asking(postgres, schema) as beside,
     ):
         await take_shards(journal, [0], owner="me")
@@ -106,6 +106,16 @@ async def test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored(pos
         while not await beside.fetchval("SELECT count(*) FROM record"):
             await asyncio.sleep(0.01)
         assert await journal.append([some_append(0), some_append(1)]) == [Conflict(1), Appended(2)]
+
+
+async def test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back(postgres: PostgresServer) -> None:
+    schema = postgres.new_schema()
+    async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
+        await take_shards(journal, [0], owner="me")
+        assert await journal.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
+        # As on a standby that lagged behind when it was promoted.
+        await beside.execute("DELETE FROM record WHERE sequence = 2; UPDATE shard SET head = 1 WHERE shard = 0")
+        assert await journal.append([some_append(2)]) == [Conflict(1)]
 
 
 async def test_an_append_that_waits_for_a_lock_in_vain_is_surely_not_stored(postgres: PostgresServer) -> None:

@@ -19,7 +19,6 @@ SPEC = SharedSpec()
 FENCE = SPEC.test_an_epoch_that_another_process_was_given_fences
 HANDING_OVER = SPEC.test_nothing_is_stored_under_an_old_epoch_after_the_new_one_was_given
 ALONE = SPEC.test_an_append_that_comes_alone_is_fenced_too
-BUILDING_ALONE = SPEC.test_appends_that_come_alone_from_two_processes_build_on_each_other
 BUILDING = SPEC.test_two_processes_under_one_epoch_build_on_each_other
 
 
@@ -41,10 +40,7 @@ async def test_the_suite_finds_what_is_missing(
     store, other = (PostgresJournal(postgres.url, schema=schema) for _ in range(2))
     await store.open(4)
     if protection:
-        # It is missing, too, where a record comes alone.
-        alone = "epoch = $2" if "epoch" in protection else "head = $3"
-        shorter = _APPEND_ONE.replace(alone, f"{alone[-2:]}::bigint IS NOT NULL")
-        monkeypatch.setattr("actorkit.journal.postgres_append._APPEND_ONE", shorter)
+        leave_out_where_a_record_comes_alone("epoch = $2" if "epoch" in protection else "head = $3", monkeypatch)
         assert FUNCTIONS.count(protection) == 1
         connection = await asyncpg.connect(postgres.url, server_settings={"search_path": schema})
         await connection.execute(FUNCTIONS.replace(protection, without))
@@ -62,14 +58,26 @@ async def test_the_suite_finds_what_is_missing(
         await other.close()
 
 
-@pytest.mark.parametrize(("protection", "test"), [("epoch = $2", ALONE), ("head = $3", BUILDING_ALONE)])
-async def test_the_suite_finds_what_is_missing_where_a_record_comes_alone(
-    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch, protection: str, test
-) -> None:
+def leave_out_where_a_record_comes_alone(protection: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _APPEND_ONE.count(protection) == 1
     # The parameter stays, with its type.
     without = _APPEND_ONE.replace(protection, f"{protection[-2:]}::bigint IS NOT NULL")
     monkeypatch.setattr("actorkit.journal.postgres_append._APPEND_ONE", without)
+
+
+async def test_without_the_head_a_record_that_comes_alone_leaves_a_gap(
+    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That a log has gone on, its primary key tells as well; that it has gone back, only the head."""
+    leave_out_where_a_record_comes_alone("head = $3", monkeypatch)
+    with pytest.raises(AssertionError):
+        await failing.test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back(postgres)
+
+
+async def test_the_suite_finds_that_a_record_that_comes_alone_is_not_fenced(
+    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leave_out_where_a_record_comes_alone("epoch = $2", monkeypatch)
     schema = postgres.new_schema()
     store, other = (PostgresJournal(postgres.url, schema=schema) for _ in range(2))
     await store.open(4)
@@ -77,7 +85,7 @@ async def test_the_suite_finds_what_is_missing_where_a_record_comes_alone(
     await other.open(None)
     try:
         with pytest.raises((AssertionError, JournalError)):
-            await test(store, other)
+            await ALONE(store, other)
     finally:
         await store.close()
         await other.close()
