@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sqlite3
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -169,6 +170,9 @@ def main() -> None:
         sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     logs.configure()
+    # Python 3.11 looks in vain for an adapter of each of these, which takes longer than to find one.
+    sqlite3.register_adapter(bytes, bytes.__bytes__)
+    sqlite3.register_adapter(type(None), lambda _: None)
 
     def answer(what: Receipt) -> None:
         target.write(frame(what))

@@ -2,8 +2,8 @@
 
 While one batch is being committed, the next one gathers, so that thousands of appends share one flush to disk (DeWitt
 et al., "Implementation techniques for main memory database systems", 1984). A batch starts with all that was submitted
-in the same turn of the loop. Where the journal stores what it was given in that order, a small batch is followed by the
-next one before its answer has come: otherwise the store would have nothing to do until the loop has looked at that.
+in the same turn of the loop. Where the journal stores what it was given in that order, a batch is followed by the next
+one before its answer has come: otherwise the store would have nothing to do until the loop has looked at that.
 
 A batch that gets no answer in time counts as uncertain, and its later answer is ignored. The next batch then goes
 ahead: what an overdue batch may still store is kept in order by the store itself, since each append names its shard's
@@ -83,7 +83,7 @@ class GroupCommit:
         """In the order in which they were sent."""
         self._start_from = 1
         """With so many appends the next batch starts; ``_NEVER``: one has to land before."""
-        self._landed_appends = 0
+        self._last_appends = 0
         """The number of appends in the last batch: their owners are about to send as many again."""
         self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
         self._stopped: JournalError | None = None
@@ -170,7 +170,7 @@ class GroupCommit:
         in_flight = self._in_flight
         if not in_flight:
             self._start_from = 1
-        elif len(in_flight) < _IN_FLIGHT_MAX and in_flight[-1].has_begun and len(in_flight[-1].appends) < _HALVED_FROM:
+        elif len(in_flight) < _IN_FLIGHT_MAX and in_flight[-1].has_begun:
             # Not with the first few: a commit costs the same for one as for many.
             self._start_from = (len(in_flight[-1].appends) + 1) // 2
         else:
@@ -181,12 +181,13 @@ class GroupCommit:
         queued = len(self._queue)
         # Not more than half of what is outstanding, the batch before this one included: while one half is committed,
         # the loop answers the other half and handles the commands that follow. In one batch they would wait in turns.
-        most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._landed_appends + 1) // 2))
+        most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._last_appends + 1) // 2))
         sums = list(accumulate(self._queue_sizes[:most]))
         count = max(bisect_right(sums, settings.batch_max_bytes), 1)
         batch = _Batch(self._queue[:count], self._queue_settled[:count], sums[count - 1])
         del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
+        self._last_appends = count
         self._measure_room()
         return batch
 
@@ -205,7 +206,6 @@ class GroupCommit:
             return
         self._in_flight.remove(batch)
         self._look_ahead()
-        self._landed_appends = len(batch.appends)
         if batch.timer is not None:
             batch.timer.cancel()
         if isinstance(outcome, JournalFailed):

@@ -385,14 +385,16 @@ async def test_a_small_batch_is_followed_by_the_next_one_before_its_answer_but_n
     await writer.close()
 
 
-async def test_a_large_batch_is_followed_only_after_its_answer(begun: BegunJournal) -> None:
+async def test_many_callers_come_to_be_two_halves_that_are_both_on_their_way(begun: BegunJournal) -> None:
     writer, told = GroupCommit(begun), list[Outcome]()
-    await submit(writer, range(128), told)
-    await submit(writer, range(128, 256), told)
-    assert begun.sizes == [128]
-    await begun.end(0)
-    assert begun.sizes == [128, 128]
-    await begun.end(1)
+    await submit(writer, range(1000), told)
+    for number in range(4):
+        await begun.end(number)
+        await submit(writer, range(1000 + 500 * number, 1500 + 500 * number), told)
+        assert begun.sizes == [500] * (number + 3)
+    await begun.end(4)
+    await begun.end(5)
+    assert told == [Appended(n + 1) for n in range(3000)]
     await writer.close()
 
 
