@@ -27,7 +27,7 @@ from tests.postgres import PostgresServer, running_server
 TARGET, TARGET_ONE, TARGET_HTTP = 8.0, 30.0, 4.0
 POOL_CONNECTIONS = 20
 LOCKED_S = 3.0
-ROUNDS = 3
+ROUNDS = 7
 POOLS = 1_000
 HTTP_S = 3.0
 
