@@ -249,31 +249,41 @@ class Entity:
     def _accept(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
         """The handler has replied: its answer goes to the gate, what it has decided to the journal."""
         call, events = turn.call, turn.events
-        if call.handler.kind == "command":
-            self.services.counters.commands += 1
-        else:
-            self.services.counters.queries += 1
-        if not events and (turn.sends or turn.reminders):
-            events.append(NO_EVENT)
-            self.sequence += 1
+        counters = self.services.counters
+        if call.handler.kind == "query":
+            counters.queries += 1
+            self._accept_unstored(turn, caller)
+            return
+        counters.commands += 1
+        if not events:
+            if turn.sends or turn.reminders:
+                events.append(NO_EVENT)
+                self.sequence += 1
+            elif call.key is None and turn.settles is None and turn.note is None:
+                self._accept_unstored(turn, caller)
+                return
         try:
-            outcome = append = None
+            outcome = None
             if turn.settles is None and (events or call.key is not None):
                 outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
-            if outcome or turn.settles or turn.note:
-                append = self._append(turn, outcome)
-            answer = Answer(caller, turn.reply, None, self.shard.epoch, self.sequence, append, append is None, then)
-            if append is not None and events:
+            append = self._append(turn, outcome)
+            answer = Answer(caller, turn.reply, None, append.epoch, self.sequence, append, False, then)
+            if events:
                 self._note_state(answer, append)
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
             self._fail(turn, caller, turn.failure(error))
             return
-        if append is not None:
-            self._submit(answer, append)
-        else:
-            caller.progress = "queued"
-            answer.size_bytes = len(turn.encoded)
-            self.answer_from_memory(answer)
+        self._submit(answer, append)
+
+    def _accept_unstored(self, turn: Turn, caller: Call[Any]) -> None:
+        """There is nothing to store: the reply rests on memory, and the call may as well be handled again."""
+        if self.answers is None and self.shard.lease_is_valid():
+            caller.reply(turn.reply)
+            return
+        caller.progress = "queued"
+        answer = Answer(caller, turn.reply, None, self.shard.epoch, self.sequence, durable=True)
+        answer.size_bytes = len(turn.encoded)
+        self.answer_from_memory(answer)
 
     def _reject(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None, refusal: Rejected) -> None:
         """The handler has refused: only that is stored, and only of a message or under a key."""
