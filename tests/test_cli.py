@@ -150,6 +150,13 @@ async def test_a_journal_that_was_in_use_is_put_back_with_its_newest_part(tmp_pa
         assert await system.get(Box, "bob").came() == ["one"]
 
 
+async def test_commands_about_a_journal_take_it_by_option_too(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/boxes.db"
+    await command("journal", "init", url)
+    assert (await command("journal", "stats", "--json", "--journal", url)).exit_code == 0
+    assert "name the JOURNAL" in (await command("journal", "stats")).output
+
+
 async def test_passwords_are_not_shown(tmp_path: Path) -> None:
     refused = await command("journal", "backup", "postgresql://me:secret@db/x", str(tmp_path / "backup.db"))
     assert "pg_dump" in refused.output

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
+from functools import wraps
 from pathlib import Path
 from typing import TypeVar
 
@@ -39,8 +40,20 @@ _SNAPSHOTS_AT_ONCE = 100
 """Nodes wait for as long as it takes to delete so many."""
 
 _journal_url = click.argument("url", metavar="JOURNAL")
-_only_journal_url = click.argument("url", metavar="JOURNAL", envvar="ACTORKIT_JOURNAL")
-"""Where nothing else is given, it may stand in the environment."""
+
+
+def _only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
+    """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
+
+    @click.argument("url", metavar="[JOURNAL]", required=False)
+    @click.option("--journal", envvar="ACTORKIT_JOURNAL", show_envvar=True, help="In place of JOURNAL.")
+    @wraps(command)
+    def with_url(url: str | None, journal: str | None, **options: object) -> None:
+        if not url and not journal:
+            raise click.UsageError("name the JOURNAL by its URL, such as sqlite:///capacity.db")
+        command(url or journal, **options)
+
+    return with_url
 
 
 @click.group()
