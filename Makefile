@@ -66,6 +66,8 @@ run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
 test: $(VENV)/.ready-to-develop
+	@# Else each process that a test starts compiles them anew, where PYTHONDONTWRITEBYTECODE is set.
+	$(BIN)/python -m compileall -q actorkit examples
 	$(BIN)/python -m pytest -n $(WORKERS) $(PYTEST_ARGS)
 
 # A failing run is made smaller and kept where the tests of seeds run it again.

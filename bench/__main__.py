@@ -27,6 +27,7 @@ BENCHMARKS = (
     "durable_commands",
     "durable_on_postgres",
     "row_locks",
+    "start",
     "messages",
     "reminders",
     "many_entities",

@@ -39,7 +39,7 @@ def process(*arguments: str, port: int) -> Iterator[None]:
                 if process.poll() is not None or time.monotonic() > give_up_s:
                     log.seek(0)
                     raise RuntimeError(f"{arguments[0]} did not start: {log.read().decode()}")
-                time.sleep(0.05)
+                time.sleep(0.02)
             yield
         finally:
             process.terminate()

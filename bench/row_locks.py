@@ -29,7 +29,9 @@ POOL_CONNECTIONS = 20
 LOCKED_S = 3.0
 ROUNDS = 7
 POOLS = 1_000
-HTTP_S = 3.0
+HTTP_S = 1.5
+HTTP_ROUNDS = 19
+"""Many short turns: single ones differ by a third on a machine that is shared."""
 
 TABLES = """
 CREATE TABLE pool(id text PRIMARY KEY, capacity bigint NOT NULL, reserved bigint NOT NULL);
@@ -113,7 +115,7 @@ def _over_http(server: PostgresServer) -> dict[str, Any]:
     ):
         for pool in pools:
             post(ours_port, "/rpc/pools", {"pool_id": pool, "capacity": 1_000_000_000})
-        for number in range(ROUNDS + 1):
+        for number in range(HTTP_ROUNDS + 1):
             value = load(ours_port, "/rpc/reserve", bodies, HTTP_S)
             floor = load(theirs_port, "/rpc/reserve", bodies, HTTP_S)
             if number:

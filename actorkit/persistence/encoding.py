@@ -97,11 +97,11 @@ class Encoding:
         self.is_coded = any(map(_is_coded, parts))
         """True if some of its bytes mean something only by the declaration: another release could take them for
         something else."""
-        self._exact = _classes_kept_exactly(msgspec.inspect.type_info(declared))
+        self._exact = _classes_kept_exactly(parts[0])
         self._atoms = self._exact & _IMMUTABLE
         """Those that are no records: whatever of them can be encoded is itself."""
         self.is_value = is_value(declared)
-        self.is_plain = _test_for_plain(declared)
+        self.is_plain = _test_for_plain(declared, parts[0])
         """True only of values that are immutable and surely come back as they are."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
@@ -158,7 +158,7 @@ def _encode_with_zones(value: Any) -> bytes:
 
 
 def _parts_of_type(declared: Any) -> Iterator[msgspec.inspect.Type]:
-    """Every type somewhere in ``declared``. Raises ``TypeError`` or ``NameError`` where it is not usable."""
+    """Yields the type, then every type within it. Raises ``TypeError`` or ``NameError`` where it is not usable."""
     seen: set[int] = set()
     left: list[Any] = [msgspec.inspect.type_info(declared)]
     while left:
@@ -253,8 +253,7 @@ def _unfit_parts(value: Any) -> Iterator[tuple[str, Any]]:
 # ------------------------------------------------------------------------------------------------------- what is plain
 
 
-def _test_for_plain(declared: Any) -> Callable[[Any], bool]:
-    info = msgspec.inspect.type_info(declared)
+def _test_for_plain(declared: Any, info: msgspec.inspect.Type) -> Callable[[Any], bool]:
     if isinstance(info, msgspec.inspect.StructType) and is_value(declared):
         cls, fields = info.cls, plain_fields(info)
         return lambda value: type(value) is cls and are_plain(msgspec.structs.astuple(value), fields)

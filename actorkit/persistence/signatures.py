@@ -225,9 +225,11 @@ class Signature:
     def taking_copies(self, method: Callable[..., Any]) -> Callable[..., Any]:
         """The same for a handler, which may change its arguments and may run again: it gets fresh copies each time."""
         invoke = self.taking_bound(method)
-        if self.arguments_are_values:
-            return invoke
-        return lambda actor, *bound: invoke(actor, *self.decode(self.encode(bound)))
+
+        def with_copies(actor: Any, *bound: Any) -> Any:
+            return invoke(actor, *self.decode(self.encode(bound)))
+
+        return invoke if self.arguments_are_values else with_copies
 
 
 def _kind_left_open(declared: Any) -> type[Any] | None:

@@ -3,6 +3,7 @@
 Importing that takes a second, and process 1 of a container is not ended by a signal that nobody handles.
 """
 
+import gc
 import os
 import signal
 import sys
@@ -18,6 +19,10 @@ if __name__ == "__main__":
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
 
+    # Modules are no garbage, and looking through them again and again takes a tenth of the start.
+    gc.disable()
     from examples.capacity_service.command_line import main
 
+    gc.freeze()
+    gc.enable()
     sys.exit(main())
