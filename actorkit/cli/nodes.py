@@ -127,7 +127,11 @@ def top(journal: str, once: bool, every_s: float) -> None:
                 while True:
                     await asyncio.sleep(every_s)
                     now, now_s = await _look(store, session), time.monotonic()
-                    live.update(_table(before, now, now_s - looked_s), refresh=True)
+                    table = _table(before, now, now_s - looked_s)
+                    if live.console.is_terminal:
+                        live.update(table, refresh=True)
+                    else:
+                        live.console.print(table)
                     before, looked_s = now, now_s
                     if once:
                         return
