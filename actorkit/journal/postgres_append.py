@@ -100,8 +100,10 @@ class Appender:
         )
         rest = [append for n, append in enumerate(batch) if n not in refused] if refused else batch
         gone: set[int] = set()
+        forget_oldest(self._streams, self._settings.streams_cached_max)
         for _ in range(_TRIES_MAX):
-            await self._look(rest)
+            if not await self._look(rest):
+                continue
             plan = _Plan(self._shards, self._streams, gone)
             try:
                 results = plan.add(batch, refused)
@@ -114,7 +116,6 @@ class Appender:
                     result = results[which]
                     assert isinstance(result, Appended)
                     results[which] = Appended(result.position)
-                forget_oldest(self._streams, self._settings.streams_cached_max)
                 return results
             plan.abandon()
             gone.update(which for what, which in remarks if what == "gone")
@@ -123,8 +124,11 @@ class Appender:
             f"{place}: somebody else appends under the same epochs all the time: nothing was stored"
         )
 
-    async def _look(self, batch: Sequence[Append]) -> None:
-        """Looks up shards and streams that are not known, all as of one moment."""
+    async def _look(self, batch: Sequence[Append]) -> bool:
+        """Looks up shards and streams that are not known, all as of one moment.
+
+        False: a shard has turned out to be changed, so that more of the streams are not known.
+        """
         shards, streams = self._shards, self._streams
         wanted: set[int] = set()
         names: dict[str, int] = {}
@@ -140,7 +144,7 @@ class Appender:
                 # Nobody asks for its number or sequence, and no shard is in state 0.
                 streams.setdefault(append.stream, KnownStream(append.stream, 0, 0, 0))
         if not wanted and not names:
-            return
+            return True
         wanted.update(names.values())
         rows = await self._connections.read(_LOOK, list(wanted), [name.encode() for name in names])
         known: dict[bytes, tuple[int, int]] = {}
@@ -155,6 +159,11 @@ class Appender:
         for text, number in names.items():
             id, sequence = known.get(text.encode(), (0, 0))
             streams[text] = KnownStream(text, id, sequence, shards[number].state)
+        return all(
+            append.stream in names or streams[append.stream].state == shards[append.shard].state
+            for append in batch
+            if append.expected != ANY or leaves_record(append)
+        )
 
 
 class _Plan:

@@ -222,6 +222,7 @@ class GroupCommit:
             self._settle(batch.settled, outcome)
         else:
             # The next batch's task has been made just now. It goes to the store first, and these are told afterwards.
+            self._tell()
             self._untold = (batch.settled, outcome)
             asyncio.get_running_loop().call_soon(self._tell)
 

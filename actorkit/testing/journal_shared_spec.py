@@ -161,6 +161,9 @@ class SharedSpec(StoreSpec):
         # Each has just written the stream itself, and must not go by what it remembers of that.
         for more, writer in enumerate((store, other, store), 1):
             assert await writer.append([some_append(_ROUNDS + more)]) == [Appended(2 * _ROUNDS + 1 + more)]
+        # Nor where it learns by another stream that the shard has gone on.
+        both = await other.append([some_append(_ROUNDS + 4), some_append(0, stream="pool/new")])
+        assert both == [Appended(2 * _ROUNDS + 5), Appended(2 * _ROUNDS + 6)]
 
     async def test_messages_between_processes_are_all_delivered_once(self, store: Store, other: Store) -> None:
         """The lane empties while the sender puts something into it: no message may be left without one."""

@@ -398,6 +398,21 @@ async def test_many_callers_come_to_be_two_halves_that_are_both_on_their_way(beg
     await writer.close()
 
 
+async def test_two_batches_that_fail_at_once_are_both_told_although_the_next_goes_another_way(
+    begun: BegunJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As when SQLite's append process dies, and its thread takes over."""
+    writer, told = GroupCommit(begun), list[Outcome]()
+    for first in (0, 5, 10):
+        await submit(writer, range(first, first + 5), told)
+    monkeypatch.setattr(begun, "append", super(BegunJournal, begun).append)
+    for outcome in begun.outcomes:
+        outcome.set_exception(AppendUncertain("its process has ended"))
+    await turns()
+    await writer.close()
+    assert [type(outcome) for outcome in told] == [AppendUncertain] * 10 + [Conflict] * 5
+
+
 async def test_an_unanswered_batch_does_not_hold_up_the_one_that_was_sent_after_it(begun: BegunJournal) -> None:
     writer = GroupCommit(begun, settings=WriterSettings(append_timeout_s=1.0))
     first, second = list[Outcome](), list[Outcome]()
