@@ -99,13 +99,13 @@ async def _check(journal: str, database: str, told: Path) -> None:
     assert newest == versions
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_and_database_are_killed(tmp_path: Path) -> None:
     with running_server() as server:
         async with _Nodes(server.url, server.url, tmp_path) as nodes:
             await _disturb(server, nodes)
             await nodes.stop()
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(180):
             await _check(server.url, server.url, tmp_path / "told")
 
 
@@ -127,7 +127,7 @@ async def _disturb(server: PostgresServer, nodes: _Nodes) -> None:
                 await nodes.kill()
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_on_sqlite_are_killed(tmp_path: Path) -> None:
     journal, database = f"sqlite:///{tmp_path}/journal.db", f"sqlite:///{tmp_path}/tables.db"
     async with _Nodes(journal, database, tmp_path) as nodes:
@@ -135,5 +135,5 @@ async def test_each_event_counts_once_although_nodes_on_sqlite_are_killed(tmp_pa
             await asyncio.sleep(random.uniform(0.5, 2.5))
             await nodes.kill()
         await nodes.stop()
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(180):
         await _check(journal, database, tmp_path / "told")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
+from itertools import count
 from typing import Any
 
 import pytest
@@ -31,6 +32,7 @@ SHARDS = 8
 PAUSE_S = 4.0
 """Longer than a node is waited for."""
 BOUNDARIES_MIN, BOUNDARIES_MAX = 50, 2_000
+ATTEMPTS_MAX = 5
 
 
 class Held(Event):
@@ -132,12 +134,17 @@ async def at_every_boundary(
 ) -> None:
     """Has something happen after each (``stride``-th) of the steps that a node's process takes in an attempt, once in
     each."""
+    numbers = count()
     for boundary in range(0, BOUNDARIES_MAX, stride):
-        process = cluster.node(node).process
-        process.at_step = process.steps + boundary, happens
-        await attempt(boundary)
-        if process.at_step is not None:
+        # Attempts differ in length: one that is short is not yet the end of all boundaries.
+        for _ in range(ATTEMPTS_MAX):
+            process = cluster.node(node).process
+            process.at_step = process.steps + boundary, happens
+            await attempt(next(numbers))
+            if process.at_step is None:
+                break
             process.at_step = None
+        else:
             assert boundary > BOUNDARIES_MIN
             return
         await cluster.heal()
