@@ -109,7 +109,8 @@ class Appender:
                 results = plan.add(batch, refused)
                 remarks: list[tuple[str, int]] = await self._connections.write(*plan.statement()) if rest else []
             except BaseException:
-                plan.abandon()
+                # Not only those of the plan: the next connection may be to a standby that has less of all of them.
+                self._shards.clear()
                 raise
             if all(what == "behind" for what, _ in remarks):
                 for _, which in remarks:
