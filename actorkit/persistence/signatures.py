@@ -76,8 +76,6 @@ class Signature:
         self._in_order = msgspec.defstruct(self.name, self._names, gc=False)
         """Gives bound arguments their names."""
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
-        self._left_out = [self._defaults[given:] for given in range(self.positional + 1)]
-        """The defaults that follow so many arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
         """The parameters in the order of a digest, each with its place and its default."""
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
@@ -128,7 +126,7 @@ class Signature:
         anybody else builds on it.
         """
         if not kwargs and len(args) <= self.positional:
-            filled = args + self._left_out[len(args)]
+            filled = args if len(args) == len(self._names) else args + self._defaults[len(args) :]
             if are_plain(filled, self._plain):
                 return filled
         if len(args) > self.positional:
