@@ -1,9 +1,9 @@
-"""Structured logs: one line is one event with fields, and every line of a turn says whose turn it was.
+"""Structured logs: one line is one event with fields, and every line of a handler says whose it is.
 
 An entity handles one call at a time, without waiting: ``here`` says which, on each thread. A plain actor may wait, so
 its fields are a context variable, ``current``, which follows it through its awaits and never reaches another actor's
 lines. ``configure`` installs the processor that reads both; applications with a structlog set-up of their own add
-``turn_fields`` to their processors.
+``add_context`` to their processors.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ import structlog
 
 from actorkit.log_writer import LogWriter
 
-__all__ = ["LogFields", "configure", "current", "drain", "here", "logger", "turn_fields"]
+__all__ = ["LogFields", "add_context", "configure", "current", "drain", "here", "logger"]
 
 
 class LogFields(Protocol):
-    """A source of the fields that say whose turn it is. It is only asked when a line is written."""
+    """A source of the fields that say who is handling what. It is only asked when a line is written."""
 
     def log_fields(self) -> Mapping[str, str]:
         """``entity``, ``command`` and ``trace``; empty ones are left out of the line."""
@@ -35,20 +35,20 @@ _writers: Final[dict[int, LogWriter]] = {}
 
 
 class _Here(threading.local):
-    turn: LogFields | None = None
+    decision: LogFields | None = None
 
 
 here: Final = _Here()
-"""``here.turn``: the entity's turn that is in progress on this thread, if there is one."""
+"""``here.decision``: the entity's decision that is in progress on this thread, if there is one."""
 
 current: Final[ContextVar[Mapping[str, str] | None]] = ContextVar("actorkit_log_fields", default=None)
 """The fields of the plain actor that runs here, if there is one."""
 
 
-def turn_fields(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A structlog processor: adds the fields of the current turn; what the line says itself is kept."""
-    turn = here.turn
-    fields = current.get() if turn is None else turn.log_fields()
+def add_context(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """A structlog processor: adds the fields of the entity or actor that runs; what the line says itself is kept."""
+    decision = here.decision
+    fields = current.get() if decision is None else decision.log_fields()
     for name, value in (fields or {}).items():
         if value:
             line.setdefault(name, value)
@@ -67,7 +67,7 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
         raise ValueError(f"{level!r} is no log level: use one of {', '.join(logging.getLevelNamesMapping())}")
     out = stream if stream is not None else sys.stderr
     processors: list[Any] = [
-        turn_fields,
+        add_context,
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
         structlog.processors.StackInfoRenderer(),

@@ -68,7 +68,7 @@ SHELLS: dict[str, str] = {
     "deadlines": "one sweep of the loop's timer for all deadlines",
     "loops": "asks which loop runs",
     "log_writer": "a log may stand still, and the loop must not",
-    "logs": "each thread has its own turn in progress",
+    "logs": "each thread has its own decision in progress",
     "actor/cell": "an actor is a task",
     "actor/mailbox": "senders wait for room on the loop's futures",
     "actor/ref": "an ask is a future of the loop",

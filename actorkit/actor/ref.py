@@ -44,7 +44,7 @@ class ActorRef(Generic[M]):
 
         Raises ``Overloaded`` if the mailbox is full. To a stopped actor it is a dead letter.
         """
-        if logs.here.turn is not None:
+        if logs.here.decision is not None:
             raise _too_early(self.path)
         mailbox = self.mailbox
         if get_ident() != mailbox.thread:
@@ -65,7 +65,7 @@ class ActorRef(Generic[M]):
         wait for it, ``ActorStopped`` if the actor has stopped (then it is a dead letter, too): if it raises one of
         these, the message was not and will not be handled. Cancelled, it may have got in.
         """
-        if logs.here.turn is not None:
+        if logs.here.decision is not None:
             raise _too_early(self.path)
         return self.mailbox.put_in_line(message, deadline_s)
 
@@ -77,7 +77,7 @@ class ActorRef(Generic[M]):
         ``OutcomeUnknown`` (its handler was still running at the deadline). Cancelling the future takes a waiting
         message back, and leaves a running handler alone.
         """
-        if logs.here.turn is not None:
+        if logs.here.decision is not None:
             raise _too_early(self.path)
         mailbox = self.mailbox
         if running_loop() is not mailbox.loop:

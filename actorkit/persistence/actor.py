@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, 
 from actorkit.errors import DeclarationError
 from actorkit.logs import here
 from actorkit.persistence.commands import Addressed, EntityReference
-from actorkit.persistence.deciding import Decider, Turn
+from actorkit.persistence.deciding import Decider, Decision
 from actorkit.persistence.declaration import EntityType, state_and_events
 from actorkit.persistence.events import Event
 from actorkit.persistence.state import State
@@ -67,13 +67,13 @@ class PersistentActor(Generic[S, E]):
 
     @property
     def state(self) -> S:
-        """The state after all events up to now, this turn's included. Only ``@applies`` methods may change it."""
+        """The state after all events up to now, this command's included. Only ``@applies`` methods may change it."""
         state: S = self._entity.state
         return state
 
     @property
     def version(self) -> int:
-        """The sequence number of the last record, this turn's included; 0 before the first."""
+        """The sequence number of the last record, this command's included; 0 before the first."""
         return self._entity.sequence
 
     @property
@@ -82,18 +82,18 @@ class PersistentActor(Generic[S, E]):
         return self._entity.pid.id
 
     @property
-    def context(self) -> Turn:
+    def context(self) -> Decision:
         """Time, ids, the log and the caller's idempotency key, for the call that is being handled.
 
         They come from here, and from nowhere else, so that what a handler does can be repeated.
         """
-        turn = here.turn
-        if type(turn) is not Turn or turn.entity is not self._entity:
+        decision = here.decision
+        if type(decision) is not Decision or decision.entity is not self._entity:
             raise RuntimeError(
                 f"no handler of {self._entity.pid} is in progress here: events, messages, reminders, time and ids are "
                 "for handlers only, and not for tasks or threads that they leave behind"
             )
-        return turn
+        return decision
 
     # ------------------------------------------------------------------------------------------------ what it decides
 

@@ -1,8 +1,8 @@
 """Deciding: one call is handled, from its arguments to its answer, by a plain function that cannot wait.
 
-A ``Turn`` is what the handler knows as ``self.context``, and what gathers its decision: events, messages to others,
-reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so whose turn it is is
-known by thread, and what a handler leaves behind (a task, another thread) finds none.
+A ``Decision`` is what the handler knows as ``self.context``, and what gathers what it decides: events, messages to others,
+reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so the current
+decision is known by thread, and what a handler leaves behind (a task, another thread) finds none.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.records import StoredCall, detached, encode_stored_call
 
-__all__ = ["Decider", "Turn", "without_frames"]
+__all__ = ["Decider", "Decision", "without_frames"]
 
 _SENDS_MAX: Final = 4096
 """The number of messages that one command may send at most: the journal numbers them."""
@@ -33,7 +33,7 @@ _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Decider(Protocol):
-    """The entity whose turn it is: a live one, or one that a test has made."""
+    """The entity that decides: a live one, or one that a test has made."""
 
     pid: PersistenceId
     stream: str
@@ -50,10 +50,10 @@ class Decider(Protocol):
         ...
 
 
-class Turn(msgspec.Struct, eq=False):
+class Decision(msgspec.Struct, eq=False):
     """One call being handled: time, ids and the log for its handler, and what that has decided so far.
 
-    Whoever makes one and runs it sets ``logs.here.turn`` to it for as long as anything belongs to it.
+    Whoever makes one and runs it sets ``logs.here.decision`` to it for as long as anything belongs to it.
     """
 
     entity: Decider
@@ -79,7 +79,7 @@ class Turn(msgspec.Struct, eq=False):
 
     @property
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC: the time of this turn and of what it emits; never decreases within an entity."""
+        """Microseconds since 1970 UTC: the time of this decision and of what it emits; never decreases within an entity."""
         return self.time_us
 
     @property
@@ -102,7 +102,7 @@ class Turn(msgspec.Struct, eq=False):
         return logs.logger()
 
     def log_fields(self) -> dict[str, str]:
-        """Returns the fields of every line that is written in this turn."""
+        """Returns the fields of every line that is written in this decision."""
         trace = self.call.trace
         return {
             "entity": self.entity.stream,
@@ -222,7 +222,7 @@ class Turn(msgspec.Struct, eq=False):
         )
         return stored.target, encode_stored_call(stored)
 
-    # -------------------------------------------------------------------------------------------------------- the turn
+    # --------------------------------------------------------------------------------------------------------- running
 
     @property
     def has_decided(self) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 import structlog
@@ -41,22 +41,20 @@ from actorkit.journal.protocols import (
 )
 from actorkit.logs import here
 from actorkit.persistence.calls import Call
-from actorkit.persistence.deciding import Turn, without_frames
+from actorkit.persistence.deciding import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
-from actorkit.persistence.messages import DELIVERY, delivered
+from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.records import Metadata, encode_metadata, encode_outcome, encode_rejection
 from actorkit.persistence.recovery import Recovery
-from actorkit.persistence.repetitions import KeyMemory, Repetitions
+from actorkit.persistence.repetitions import Repetitions, first_answer
+from actorkit.persistence.services import EntityServices, ShardOwnership
 from actorkit.persistence.snapshots import append_digest, next_snapshot
-
-if TYPE_CHECKING:
-    from actorkit.persistence.services import EntityServices, ShardOwnership
 
 __all__ = ["Entity"]
 
 _CALLS_AT_ONCE: Final = 100
-"""The number of calls that have waited and are handled before others get their turn of the loop."""
+"""The number of calls that have waited and are handled before others get a turn of the loop."""
 _log = structlog.get_logger("actorkit.persistence")
 
 
@@ -71,12 +69,12 @@ class Entity:
         "entity_type",
         "fruitless",
         "has_keys",
-        "keys",
         "landed",
-        "looked_up",
         "opened_at",
         "pid",
         "predecessor",
+        "reopen",
+        "repetitions",
         "sequence",
         "services",
         "shard",
@@ -91,9 +89,18 @@ class Entity:
     )
 
     def __init__(
-        self, entity_type: EntityType, pid: PersistenceId, shard: ShardOwnership, services: EntityServices
+        self,
+        entity_type: EntityType,
+        pid: PersistenceId,
+        shard: ShardOwnership,
+        services: EntityServices,
+        reopen: Callable[[Entity], None],
     ) -> None:
-        """Calls wait until it is ``opened``. Raises whatever the actor's constructor raises."""
+        """Calls wait until ``begin``. Raises whatever the actor's constructor raises.
+
+        ``reopen`` is called if it ends by itself: a successor is to be opened, which takes the calls from then on.
+        """
+        self.reopen = reopen
         self.entity_type = entity_type
         self.pid = pid
         self.stream = str(pid)
@@ -102,12 +109,9 @@ class Entity:
         self.state: Any = None
         self.sequence = 0
         self.time_us = 0
-        self.keys: KeyMemory | None = None
-        """The memory of idempotency keys; made with the first of them."""
+        self.repetitions: Repetitions | None = None
         self.has_keys = True
-        """True if the journal may have keys that are not remembered."""
-        self.looked_up: dict[str, bytes | None] | None = None
-        """By command id, of calls that wait: what the journal has of them from before; ``None``: nothing."""
+        """False if the journal had no idempotency key of it when it was opened."""
         self.waiting: deque[Call[Any]] | None = deque()
         """Calls that wait, in order, while the journal is asked for something; ``None``: calls are handled at once."""
         self.answers: deque[Answer] | None = None
@@ -136,7 +140,7 @@ class Entity:
         """True if leaving memory now would lose nothing."""
         return self.waiting is None and self.answers is None
 
-    # ------------------------------------------------------------------------------------------- what a turn may need
+    # --------------------------------------------------------------------------------------- what a decision may need
 
     def new_id(self) -> str:
         return self.services.randomness.token(16).hex()
@@ -162,7 +166,9 @@ class Entity:
             if self.ended or waiting is None:
                 return
             if not waiting:
-                self.waiting = self.looked_up = None
+                self.waiting = None
+                if self.repetitions is not None:
+                    self.repetitions.looked_up.clear()
                 return
             if not self.handle(waiting.popleft()):
                 return
@@ -183,32 +189,59 @@ class Entity:
                 call.fail(Overloaded("the queue of the journal's writer", limit=services.writer.queued))
                 return True
             if call.key is not None or call.attempt > 1 or call.driver is not None:
-                return Repetitions(self).handle(call)
+                return self._handle_once(call)
         return self.decide(call)
 
-    # ---------------------------------------------------------------------------------------------------------- decide
+    def _handle_once(self, call: Call[Any]) -> bool:
+        """Answers a command that has come before, decides one that is new, or has the store asked which it is."""
+        if call.driver is not None and not self._accepts_driver(call, *call.driver):
+            call.fail(Unavailable(self.stream, "another node runs the workflow by now"))
+            return True
+        if self.repetitions is None:
+            self.repetitions = Repetitions(self.services, self.stream, has_keys=self.has_keys)
+        recalled = self.repetitions.recall(call, max(self.services.clock.wall_us(), self.time_us))
+        if isinstance(recalled, bytes):
+            self.services.counters.deduplicated += 1
+            call.progress = "running"
+            self.answer_from_memory(call, *first_answer(call, recalled))
+            return True
+        if recalled == "new":
+            return self.decide(call)
+        if self.waiting is None:
+            self.waiting = deque()
+        self.waiting.appendleft(call)
+        if self.answers is None:
+            self._ask_store()
+        else:
+            # Not before all is stored: what lands during the read would be neither in it nor at the gate any more.
+            self._hold(Answer(call, None, None, self.shard.epoch, 0, None, True, Entity._ask_store, confirmed=True))
+        return False
 
-    def now_us(self) -> int:
-        """The entity's time: never less than that of its last event."""
-        wall_us = self.services.clock.wall_us()
-        return wall_us if wall_us > self.time_us else self.time_us  # noqa: FURB136 - max takes five times as long
+    def _accepts_driver(self, call: Call[Any], shard: int, epoch: int) -> bool:
+        """True unless the call is left over from a node that does not run its workflow any more."""
+        if call.key is None:
+            # It goes to the run's own history.
+            return epoch == self.shard.unbroken_since
+        if epoch < self.services.drivers.get(shard, 0) or not self.services.drives(call):
+            return False
+        self.services.drivers[shard] = epoch
+        return True
 
-    def decide(self, call: Call[Any]) -> bool:
-        """Handles a call that is surely no repetition. False: this activation has ended."""
-        call.progress = "running"
-        if call.handler is DELIVERY:
-            return self._receive(call)
-        return self._take_turn(Turn(self, call, self.now_us()), call, None)
+    def _ask_store(self) -> None:
+        self.services.begin_task(self._look_up(), "actorkit.repetition")
+
+    async def _look_up(self) -> None:
+        # It may have ended before this task has begun.
+        if self.repetitions is not None and self.waiting is not None:
+            now_us = max(self.services.clock.wall_us(), self.time_us)
+            await self.repetitions.look_up(self.waiting, self.sequence, now_us)
+            self.go_on()
 
     def _receive(self, delivery: Call[Any]) -> bool:
         """Handles messages that came together, up to the first that cannot be handled."""
         try:
             for message in delivered(delivery, self.entity_type):
-                settles = message.settles
-                # By the clock of another node a reminder may be due already: its command sees that time, too.
-                due_us = 0 if settles.name is None else settles.number
-                turn = Turn(self, message.call, max(self.now_us(), due_us), settles)
-                if not self._take_turn(turn, delivery, None if message.is_last else _nobody):
+                if not self.decide(delivery, message):
                     return False
                 if delivery.progress == "ended":
                     # This one cannot be handled now, and those behind it wait for it.
@@ -218,86 +251,95 @@ class Entity:
             delivery.fail(error)
         return True
 
-    def _take_turn(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> bool:
-        """``caller`` gets the answer, unless something else is to happen ``then``."""
-        here.turn = turn
+    # ---------------------------------------------------------------------------------------------------------- decide
+
+    def decide(self, caller: Call[Any], message: Delivered | None = None) -> bool:
+        """Handles a call that is surely no repetition, or one message of it. False: this activation has ended."""
+        caller.progress = "running"
+        time_us, then = self.services.clock.wall_us(), None
+        if time_us < self.time_us:
+            time_us = self.time_us
+        if message is not None:
+            # By the clock of another node a reminder may be due already: its command sees that time, too.
+            due_us = 0 if message.settles.name is None else message.settles.number
+            decision = Decision(self, message.call, max(time_us, due_us), message.settles)
+            then = None if message.is_last else _nobody
+        elif caller.handler is DELIVERY:
+            return self._receive(caller)
+        else:
+            decision = Decision(self, caller, time_us)
+        here.decision = decision
         try:
-            turn.run(self.actor)
-            ending = turn.ending
+            decision.run(self.actor)
+            ending = decision.ending
             if ending is None:
-                self._accept(turn, caller, then)
+                self._accept(decision, caller, then)
             elif isinstance(ending, Rejected):
-                self._reject(turn, caller, then, ending)
+                self._reject(decision, caller, then, ending)
             else:
-                self._fail(turn, caller, ending)
+                self._fail(decision, caller, ending)
         except Exception as error:  # noqa: BLE001 - a defect of ours ends this call, and nothing that others wait for
-            _log.critical("entity.crashed", handler=turn.call.handler.name, exc_info=error)
+            _log.critical("entity.crashed", handler=decision.call.handler.name, exc_info=error)
             caller.give_up(f"the entity crashed with {error!r}")
             self.end(doubt=True)
         except BaseException as error:
-            # The handler wants the process to end. Should that go on all the same, nothing of the turn is kept.
-            self._fail(turn, caller, turn.failure(error))
+            # The handler wants the process to end. Should that go on all the same, nothing of the decision is kept.
+            self._fail(decision, caller, decision.failure(error))
             # Whoever has begun the call in this turn of the loop gets the error itself, and never looks at the future.
             caller.future.add_done_callback(lambda future: future.cancelled() or future.exception())
             raise
         finally:
-            here.turn = None
+            here.decision = None
         return not self.ended
 
     # -------------------------------------------------------------------------------------------------------- conclude
 
-    def _accept(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
+    def _accept(self, decision: Decision, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
         """The handler has replied: its answer goes to the gate, what it has decided to the journal."""
-        call, events = turn.call, turn.events
+        call, events = decision.call, decision.events
         counters = self.services.counters
         if call.handler.kind == "query":
             counters.queries += 1
-            self._accept_unstored(turn, caller)
+            caller.progress = "queued"
+            self.answer_from_memory(caller, decision.reply, None, len(decision.encoded))
             return
         counters.commands += 1
         if not events:
-            if turn.sends or turn.reminders:
+            if decision.sends or decision.reminders:
                 events.append(NO_EVENT)
                 self.sequence += 1
-            elif call.key is None and turn.settles is None and turn.note is None:
-                self._accept_unstored(turn, caller)
+            elif call.key is None and decision.settles is None and decision.note is None:
+                caller.progress = "queued"
+                self.answer_from_memory(caller, decision.reply, None, len(decision.encoded))
                 return
         try:
             outcome = None
-            if turn.settles is None and (events or call.key is not None):
-                outcome = encode_outcome(b"" if call.key is None else call.digest, turn.encoded)
-            append = self._append(turn, outcome)
-            answer = Answer(caller, turn.reply, None, append.epoch, self.sequence, append, False, then)
+            if decision.settles is None and (events or call.key is not None):
+                outcome = encode_outcome(b"" if call.key is None else call.digest, decision.encoded)
+            append = self._append(decision, outcome)
+            answer = Answer(caller, decision.reply, None, append.epoch, self.sequence, append, False, then)
             if events:
                 self._note_state(answer, append)
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
-            self._fail(turn, caller, turn.failure(error))
+            self._fail(decision, caller, decision.failure(error))
             return
         self._submit(answer, append)
 
-    def _accept_unstored(self, turn: Turn, caller: Call[Any]) -> None:
-        """There is nothing to store: the reply rests on memory, and the call may as well be handled again."""
-        if self.answers is None and self.shard.lease_is_valid():
-            caller.reply(turn.reply)
-            return
-        caller.progress = "queued"
-        answer = Answer(caller, turn.reply, None, self.shard.epoch, self.sequence, durable=True)
-        answer.size_bytes = len(turn.encoded)
-        self.answer_from_memory(answer)
-
-    def _reject(self, turn: Turn, caller: Call[Any], then: Callable[[Entity], None] | None, refusal: Rejected) -> None:
+    def _reject(
+        self, decision: Decision, caller: Call[Any], then: Callable[[Entity], None] | None, refusal: Rejected
+    ) -> None:
         """The handler has refused: only that is stored, and only of a message or under a key."""
         self.services.counters.rejected += 1
-        call, append = turn.call, None
-        if turn.settles is not None:
-            settles = msgspec.structs.replace(turn.settles, refusal=encode_rejection(b"", refusal))
-            append = self._append(Turn(self, call, turn.time_us, settles), None)
+        call, append = decision.call, None
+        if decision.settles is not None:
+            settles = msgspec.structs.replace(decision.settles, refusal=encode_rejection(b"", refusal))
+            append = self._append(Decision(self, call, decision.time_us, settles), None)
         elif call.key is not None and refusal.remembered:
-            append = self._append(Turn(self, call, turn.time_us), encode_rejection(call.digest, refusal))
+            append = self._append(Decision(self, call, decision.time_us), encode_rejection(call.digest, refusal))
         # A message that is refused has been handled all the same.
-        told = refusal if turn.settles is None else None
+        told = refusal if decision.settles is None else None
         answer = Answer(caller, None, told, self.shard.epoch, self.sequence, append, append is None, then)
-        if turn.events:
+        if decision.events:
             # The state has been touched: the successor stores the refusal.
             self._hold(answer)
             self.end(doubt=False)
@@ -305,28 +347,28 @@ class Entity:
             self._submit(answer, append)
         else:
             caller.progress = "queued"
-            self.answer_from_memory(answer)
+            self.answer_from_memory(caller, None, refusal)
 
-    def _fail(self, turn: Turn, caller: Call[Any], ending: CallError) -> None:
+    def _fail(self, decision: Decision, caller: Call[Any], ending: CallError) -> None:
         """Nothing of what the handler has decided is kept, nor the memory that it may have touched."""
         if isinstance(ending, HandlerFailed):
             self.services.counters.handler_failures += 1
             cause = ending.__cause__
-            _log.error("entity.handler_failed", handler=turn.call.handler.name, exc_info=cause)
+            _log.error("entity.handler_failed", handler=decision.call.handler.name, exc_info=cause)
             without_frames(cause)
-        elif not turn.events:
+        elif not decision.events:
             caller.fail(ending)
             return
         caller.progress = "queued"
         self._hold(Answer(caller, None, ending, self.shard.epoch, self.sequence, durable=True))
         self.end(doubt=False)
 
-    def _append(self, turn: Turn, outcome: bytes | None) -> Append:
-        """Returns what is to be stored of a turn."""
-        call, events, forms = turn.call, turn.events, self.services.forms
+    def _append(self, decision: Decision, outcome: bytes | None) -> Append:
+        """Returns what is to be stored of a decision."""
+        call, events, forms = decision.call, decision.events, self.services.forms
         trace, id = call.trace, call.command_id
         metadata = Metadata(id, call.handler.name, trace.correlation or id, trace.causation, trace.trace_parent)
-        self.time_us = turn.time_us
+        self.time_us = decision.time_us
         if forms.lowered:
             forms.check_lowered(self.pid.type, events)
         return Append(
@@ -335,16 +377,16 @@ class Entity:
             self.stream,
             self.sequence - len(events),
             tuple(events),
-            turn.time_us,
+            decision.time_us,
             encode_metadata(metadata),
             call.key,
             outcome,
-            () if turn.sends is None else tuple(turn.sends),
-            () if turn.reminders is None else tuple(turn.reminders.values()),
-            turn.settles,
-            () if turn.sends is None else self._lanes(turn.sends),
+            () if decision.sends is None else tuple(decision.sends),
+            () if decision.reminders is None else tuple(decision.reminders.values()),
+            decision.settles,
+            () if decision.sends is None else self._lanes(decision.sends),
             forms.of(self.pid.type, events) if forms.unstored else (),
-            turn.note,
+            decision.note,
         )
 
     def _lanes(self, sends: list[Sending]) -> tuple[Lane, ...]:
@@ -391,17 +433,9 @@ class Entity:
 
     def _submit(self, answer: Answer, append: Append) -> None:
         self._hold(answer)
-        if (
-            append.key is not None
-            and append.outcome is not None
-            and self.keys is not None
-            and answer.call.driver is None
-        ):
-            assert self.answers is not None
-            services, before_bytes = self.services, self.keys.size_bytes
-            crowded = services.keys_bytes > services.settings.keys_of_all_max_bytes
-            self.keys.remember(append.key, append.outcome, append.time_us, pending=len(self.answers), crowded=crowded)
-            services.keys_bytes += self.keys.size_bytes - before_bytes
+        if append.key is not None and self.repetitions is not None and answer.call.driver is None:
+            assert append.outcome is not None
+            self.repetitions.remember(append.key, append.outcome, append.time_us, pending=len(self.answers or ()))
         self.under_way += 1
         try:
             self.services.writer.submit(append, partial(self._landed, answer))
@@ -437,24 +471,20 @@ class Entity:
         if self.landed is not None and (self.doubt or not self.under_way):
             self.landed()
 
-    def answer_from_memory(self, answer: Answer) -> None:
-        """An answer that rests on memory leaves under a valid lease, or once the store has confirmed the ownership."""
+    def answer_from_memory(self, call: Call[Any], reply: Any, ending: CallError | None, size_bytes: int = 0) -> None:
+        """Answers without an append: under a valid lease, or once the store has confirmed the ownership."""
         if self.answers is None and self.shard.lease_is_valid():
-            self.let_out(answer)
+            if ending is None:
+                call.reply(reply)
+            else:
+                call.fail(ending)
             return
         limit = self.services.settings.answers_max_bytes
-        if answer.size_bytes and self.services.answers_bytes + answer.size_bytes > limit:
-            answer.call.fail(Overloaded("what has been read and waits for commits, in bytes,", limit=limit))
+        if size_bytes and self.services.answers_bytes + size_bytes > limit:
+            call.fail(Overloaded("what has been read and waits for commits, in bytes,", limit=limit))
             return
-        self._hold(answer)
+        self._hold(Answer(call, reply, ending, self.shard.epoch, self.sequence, durable=True, size_bytes=size_bytes))
         self.release()
-
-    def after_all(self, call: Call[Any], then: Callable[[Entity], None]) -> None:
-        """Calls ``then`` once all that was decided before is stored. The call waits, and is not answered by this."""
-        if self.answers is None:
-            then(self)
-        else:
-            self._hold(Answer(call, None, None, self.shard.epoch, 0, durable=True, confirmed=True, then=then))
 
     def release(self) -> None:
         """Lets out what may leave, in order."""
@@ -563,7 +593,7 @@ class Entity:
         self.doubt = self.doubt or doubt
         if not self.ended:
             self.leave()
-            self.services.host.reopen(self)
+            self.reopen(self)
 
     def leave(self) -> None:
         """This activation handles nothing any more. Without the circle between entity and actor both are freed at
@@ -573,9 +603,9 @@ class Entity:
         self.ended = True
         self.actor = None
         self._resize(0)
-        if self.keys is not None:
-            self.services.keys_bytes -= self.keys.size_bytes
-            self.keys = None
+        if self.repetitions is not None:
+            self.repetitions.close()
+            self.repetitions = None
 
     def take_back(self) -> list[Call[Any]]:
         """Ends the activation for good. Returns all calls that have no answer, in order, for others to handle.

@@ -15,7 +15,7 @@ Streams are mostly short, and entities mostly come in crowds: then one read open
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -59,8 +59,14 @@ _BACKOFF_MAX_S: Final = 1.0
 class Openings:
     """Opens entities, which wait with their calls meanwhile."""
 
-    def __init__(self, services: EntityServices) -> None:
+    def __init__(
+        self, services: EntityServices, *, opened: Callable[[Entity], None], unreadable: Callable[[Entity], None]
+    ) -> None:
+        """Tells of each entity that it is ``opened``, or ``unreadable``: then its callers have been told so."""
         self._services = services
+        self._opened = opened
+        self._unreadable = unreadable
+        self._recoveries = asyncio.Semaphore(services.settings.recoveries_max)
 
     async def open_many(self, entities: Sequence[Entity]) -> None:
         """Opens entities that come into memory. Returns when those with short streams are open; others go on alone."""
@@ -101,7 +107,7 @@ class Openings:
             if entity.ended:
                 return
             epoch = entity.shard.epoch
-            async with services.recoveries:
+            async with self._recoveries:
                 recovery = await self._recover(entity)
             if old is not None and not await self._nobody_else_wrote(entity, epoch):
                 return
@@ -119,7 +125,7 @@ class Openings:
         services.counters.recoveries += 1
         services.counters.events_replayed += recovery.events_read
         entity.predecessor = None
-        services.host.opened(entity)
+        self._opened(entity)
         entity.begin(recovery, answers, again)
 
     # ------------------------------------------------------------------------------------------------------ settling
@@ -194,7 +200,7 @@ class Openings:
                 answer.call.fail(broken)
         for call in entity.waiting or ():
             call.fail(broken)
-        services.host.unreadable(entity)
+        self._unreadable(entity)
 
     # ------------------------------------------------------------------------------------------------------- reading
 

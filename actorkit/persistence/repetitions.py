@@ -12,24 +12,22 @@ What memory does not hold is looked up in the store; the entity's other calls wa
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from actorkit.errors import CallError, IdempotencyKeyReused, JournalError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
-from actorkit.persistence.gate import Answer
 from actorkit.persistence.messages import DELIVERY, settlements_of
 from actorkit.persistence.records import decode_metadata, decode_outcome
-from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.services import EntityServices
 
-if TYPE_CHECKING:
-    from actorkit.persistence.entity import Entity
+__all__ = ["KeyMemory", "Remembered", "Repetitions", "first_answer"]
 
-__all__ = ["KeyMemory", "Remembered", "Repetitions"]
-
+Recalled: TypeAlias = bytes | Literal["new"]
+"""The stored outcome of a call that has come before, or that it has not."""
 
 _GAP_MAX_US: Final = 1_000_000
 _KEY_BYTES: Final = 300
@@ -105,113 +103,87 @@ class KeyMemory:
 
 
 class Repetitions:
-    """Stands between a call that may have come before and its entity's handlers (a shell)."""
+    """Tells which calls have come to one activation's entity before (a shell). Made with the first that may have."""
 
-    def __init__(self, entity: Entity) -> None:
-        self._entity = entity
-        self._services = entity.services
-        self._settings = entity.services.settings
+    __slots__ = ("_closed", "_has_keys", "_keys", "_services", "_stream", "looked_up")
 
-    def handle(self, call: Call[Any]) -> bool:
-        """Answers a call that has come before, decides one that is new, or asks the store which it is.
+    def __init__(self, services: EntityServices, stream: str, *, has_keys: bool) -> None:
+        """Begins without memory. ``has_keys``: the journal may have keys of the stream."""
+        self._services = services
+        self._stream = stream
+        self._has_keys = has_keys
+        self._keys: KeyMemory | None = None
+        self._closed = False
+        self.looked_up: dict[str | Call[Any], Recalled] = {}
+        """The store's answers for calls that wait, each good for one use: by call, or by command id."""
 
-        One that only the node that runs a workflow may make is refused where that is another one.
+    def close(self) -> None:
+        """Gives the memory back, and leaves the calls alone from now on: the activation has ended."""
+        self._closed = True
+        if self._keys is not None:
+            self._services.keys_bytes -= self._keys.size_bytes
 
-        False: the entity's next calls have to wait, until it is told to ``go_on``.
-        """
-        entity = self._entity
+    def recall(self, call: Call[Any], now_us: int) -> Recalled | None:
+        """Says from memory whether a call has come before; ``None``: it takes a ``look_up``."""
+        if call in self.looked_up:
+            return self.looked_up.pop(call)
         if call.key is None:
-            if call.driver is not None and call.driver[1] != entity.shard.unbroken_since:
-                call.fail(Unavailable(str(entity.pid), "another node runs the workflow by now"))
-                return True
-            return entity.decide(call) if call.attempt == 1 else self._handle_again(call)
+            return "new" if call.attempt == 1 else self.looked_up.pop(call.command_id, None)
         if call.driver is not None:
-            return self._handle_step(call, *call.driver)
-        keys = entity.keys
-        if keys is None and not entity.has_keys:
-            keys = entity.keys = _key_memory(self._settings, [], 0)
+            return "new" if call.attempt == 1 else None
+        keys = self._keys
         if keys is None:
-            return self._look_up(call)
-        known = keys.find(call.key, entity.now_us())
+            if self._has_keys:
+                return None
+            keys = self._keep_keys([], 0)
+        known = keys.find(call.key, now_us)
         if known is not None:
-            self._repeat(call, known.outcome)
-            return True
-        if not keys.complete or keys.count >= self._settings.keys_max:
-            return self._look_up(call)
-        return entity.decide(call)
+            return known.outcome
+        return "new" if keys.complete and keys.count < self._services.settings.keys_max else None
 
-    def _handle_step(self, call: Call[Any], shard: int, epoch: int) -> bool:
-        """Handles a step of a workflow."""
-        drivers = self._services.drivers
-        if epoch < drivers.get(shard, 0) or not self._services.host.drives(call):
-            call.fail(Unavailable(str(self._entity.pid), "another node runs the workflow by now"))
-            return True
-        drivers[shard] = epoch
-        return self._entity.decide(call) if call.attempt == 1 else self._look_up(call)
+    def remember(self, key: str, outcome: bytes, time_us: int, *, pending: int) -> None:
+        """Notes the outcome of a caller's key, as ``KeyMemory.remember`` does."""
+        keys, services = self._keys, self._services
+        if keys is not None:
+            crowded = services.keys_bytes > services.settings.keys_of_all_max_bytes
+            services.keys_bytes -= keys.size_bytes
+            keys.remember(key, outcome, time_us, pending=pending, crowded=crowded)
+            services.keys_bytes += keys.size_bytes
 
-    def _handle_again(self, call: Call[Any]) -> bool:
-        """Handles one that the framework has sent again."""
-        looked_up = self._entity.looked_up
-        if looked_up is None or call.command_id not in looked_up:
-            return self._look_up(call)
-        stored = looked_up.pop(call.command_id)
-        if stored is None:
-            return self._entity.decide(call)
-        self._repeat(call, stored)
-        return True
+    def _keep_keys(self, newest: list[tuple[str, Remembered]], count: int) -> KeyMemory:
+        settings = self._services.settings
+        keys = self._keys = KeyMemory(
+            newest,
+            count,
+            keys_max=settings.keys_in_memory,
+            bytes_max=settings.keys_in_memory_max_bytes,
+            window_us=int(settings.keys_window_s * 1e6),
+        )
+        if not self._closed:
+            self._services.keys_bytes += keys.size_bytes
+        return keys
 
     # --------------------------------------------------------------------------------------------------- in the store
 
-    def _look_up(self, call: Call[Any]) -> bool:
-        """Asks the store once all that was decided before is stored: what lands while the store is read would be
-        neither in what it says nor at the gate any more. The call stays the first of those that wait."""
-        entity = self._entity
-        waiting = entity.waiting
-        if waiting is None:
-            waiting = entity.waiting = deque()
-        waiting.appendleft(call)
-        entity.after_all(call, _ask_store)
-        return False
+    async def look_up(self, waiting: Sequence[Call[Any]], sequence: int, now_us: int) -> None:
+        """Asks the store about the first of the calls that wait. Afterwards it has ended, or ``recall`` knows it.
 
-    async def answered_by_store(self) -> None:
-        """Looks the first of the calls that wait up in the store, and answers or decides it."""
-        entity = self._entity
-        waiting = entity.waiting
-        if entity.ended or waiting is None:
-            # It has ended before this has begun.
-            return
+        All that the entity has decided must be stored, up to ``sequence``.
+        """
         call = waiting[0]
-        failure: CallError | None = None
-        stored: bytes | None = None
-        is_new = True
         try:
-            if call.handler is DELIVERY:
-                is_new = await self._is_owed(call)
-            elif call.key is None:
-                entity.looked_up = await self._find_commands(waiting)
-                entity.go_on()
-                return
-            else:
-                stored = await self._find(call)
-        except JournalError as error:
-            failure = Unavailable(str(entity.pid), f"the journal cannot be read: {error}")
-        except Overloaded as full:
-            failure = full
-        if entity.ended:
-            # It has gone elsewhere with the others.
-            return
-        waiting.popleft()
-        if call.has_ended:
-            pass
-        elif failure is not None:
-            call.fail(failure)
-        elif stored is not None:
-            self._repeat(call, stored)
-        elif is_new:
-            entity.decide(call)
-        else:
-            call.reply(None)
-        entity.go_on()
+            if call.key is not None:
+                self.looked_up[call] = await self._find(call, now_us) or "new"
+            elif call.handler is not DELIVERY:
+                self.looked_up = await self._find_commands(waiting, sequence)
+            elif await self._is_owed(call):
+                self.looked_up[call] = "new"
+            elif not self._closed:
+                call.reply(None)
+        except (JournalError, Overloaded) as error:
+            if not self._closed:
+                why = f"the journal cannot be read: {error}"
+                call.fail(error if isinstance(error, Overloaded) else Unavailable(self._stream, why))
 
     async def _is_owed(self, delivery: Call[Any]) -> bool:
         """True if any of the messages has not been handled yet; those that have are taken out."""
@@ -221,38 +193,32 @@ class Repetitions:
         delivery.args = (sender, reminder, left)
         return bool(left)
 
-    async def _find(self, call: Call[Any]) -> bytes | None:
+    async def _find(self, call: Call[Any], now_us: int) -> bytes | None:
         """The outcome of a command that had this key. Raises ``Overloaded`` where no new key can be taken."""
-        entity, store, settings = self._entity, self._services.store, self._settings
+        store, settings = self._services.store, self._services.settings
         assert call.key is not None
         if call.driver is not None:
-            record = await store.find_key(entity.stream, call.key, since_us=0)
+            record = await store.find_key(self._stream, call.key, since_us=0)
             return None if record is None else record.outcome
-        since_us = entity.now_us() - int(settings.keys_window_s * 1e6)
-        if entity.keys is None:
-            loaded = await self._load_keys(since_us)
-            if entity.ended:
-                return None
-            entity.keys = loaded
-            self._services.keys_bytes += loaded.size_bytes
-        keys = entity.keys
-        known = keys.find(call.key, entity.now_us())
+        since_us = now_us - int(settings.keys_window_s * 1e6)
+        keys = self._keys or await self._load_keys(since_us)
+        known = keys.find(call.key, now_us)
         if known is not None:
             return known.outcome
         if not keys.complete:
-            record = await store.find_key(entity.stream, call.key, since_us=since_us)
+            record = await store.find_key(self._stream, call.key, since_us=since_us)
             if record is not None:
                 return record.outcome
         if keys.count >= settings.keys_max:
             # The count in memory may be too high, since keys that only the store has grow old unseen.
-            keys.count = await store.count_keys(entity.stream, since_us=since_us)
+            keys.count = await store.count_keys(self._stream, since_us=since_us)
             if keys.count >= settings.keys_max:
-                what = f"the memory of idempotency keys of {entity.pid}"
+                what = f"the memory of idempotency keys of {self._stream}"
                 raise Overloaded(what, limit=settings.keys_max, retry_after_s=60)
         return None
 
     async def _load_keys(self, since_us: int) -> KeyMemory:
-        stream, store, settings = self._entity.stream, self._services.store, self._settings
+        stream, store, settings = self._stream, self._services.store, self._services.settings
         limit = min(_KEYS_FIRST, settings.keys_in_memory)
         while True:
             newest = await store.recent_keys(stream, since_us=since_us, limit=limit)
@@ -263,24 +229,24 @@ class Repetitions:
             limit = min(limit * _KEYS_GROWTH, settings.keys_in_memory)
         count = len(newest) if len(newest) < limit else await store.count_keys(stream, since_us=since_us)
         remembered = [(r.key, Remembered(r.outcome, r.time_us)) for r in reversed(newest) if r.key and r.outcome]
-        return _key_memory(settings, remembered, count)
+        return self._keep_keys(remembered, count)
 
-    async def _find_commands(self, calls: Iterable[Call[Any]]) -> dict[str, bytes | None]:
+    async def _find_commands(self, calls: Iterable[Call[Any]], last: int) -> dict[str | Call[Any], Recalled]:
         """The outcomes of all that were sent again, among the entity's records since the first of them has begun.
 
         How long ago a record was written is told by the times between those after it. One read for all: when a node is
         lost, thousands may come again to one entity.
         """
-        entity, store, page_events = self._entity, self._services.store, self._settings.recovery_page_events
+        store, page_events = self._services.store, self._services.settings.recovery_page_events
         again = [call for call in calls if call.attempt > 1 and call.key is None and call.handler is not DELIVERY]
-        found: dict[str, bytes | None] = {call.command_id: None for call in again}
+        found: dict[str | Call[Any], Recalled] = {call.command_id: "new" for call in again}
         begun_s = min(call.begun_s for call in again)
-        age_s = self._services.loop.time() - begun_s + self._settings.clocks_differ_max_s
-        last, missing = entity.sequence, len(found)
+        age_s = self._services.loop.time() - begun_s + self._services.settings.clocks_differ_max_s
+        missing = len(found)
         covered_us = newer_us = 0
         while last > 0 and missing:
             first = max(1, last + 1 - page_events)
-            page = await store.read_stream(entity.stream, after=first - 1, limit=last + 1 - first)
+            page = await store.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
             for record in page:
                 if record.outcome is not None and (id := decode_metadata(record.metadata).command_id) in found:
                     found[id] = record.outcome
@@ -294,40 +260,19 @@ class Repetitions:
             last = first - 1
         return found
 
-    # -------------------------------------------------------------------------------------------------------- answers
 
-    def _repeat(self, call: Call[Any], stored: bytes) -> None:
-        """Answers as the first time."""
-        self._services.counters.deduplicated += 1
-        call.progress = "running"
-        entity = self._entity
-        outcome = decode_outcome(stored)
-        reply = None
-        ending: CallError | None = outcome.rejection()
-        if call.key is not None and outcome.digest != call.digest:
-            ending = IdempotencyKeyReused(
-                f"the idempotency key {call.key!r} was used before on {entity.pid}, for another call or other "
-                "arguments: use a new key for a new command"
-            )
-        elif ending is None:
-            try:
-                reply = call.handler.signature.reply.decode(outcome.reply)
-            except msgspec.MsgspecError as error:
-                why = f"it was executed before, and its reply of then does not fit the type declared now: {error}"
-                ending = OutcomeUnknown(str(entity.pid), why)
-        entity.answer_from_memory(Answer(call, reply, ending, entity.shard.epoch, entity.sequence, durable=True))
-
-
-def _ask_store(entity: Entity) -> None:
-    """The first of the calls that wait is looked up."""
-    entity.services.begin_task(Repetitions(entity).answered_by_store(), "actorkit.repetition")
-
-
-def _key_memory(settings: PersistenceSettings, newest: list[tuple[str, Remembered]], count: int) -> KeyMemory:
-    return KeyMemory(
-        newest,
-        count,
-        keys_max=settings.keys_in_memory,
-        bytes_max=settings.keys_in_memory_max_bytes,
-        window_us=int(settings.keys_window_s * 1e6),
-    )
+def first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]:
+    """Returns the reply or the error for a call that has come before, from the outcome that it had then."""
+    outcome = decode_outcome(stored)
+    if call.key is not None and outcome.digest != call.digest:
+        return None, IdempotencyKeyReused(
+            f"the idempotency key {call.key!r} was used before on {call.pid}, for another call or other "
+            "arguments: use a new key for a new command"
+        )
+    if outcome.code:
+        return None, outcome.rejection()
+    try:
+        return call.handler.signature.reply.decode(outcome.reply), None
+    except msgspec.MsgspecError as error:
+        why = f"it was executed before, and its reply of then does not fit the type declared now: {error}"
+        return None, OutcomeUnknown(str(call.pid), why)

@@ -20,9 +20,7 @@ from actorkit.persistence.snapshot_writer import SnapshotWriter
 if TYPE_CHECKING:
     import asyncio
 
-    from actorkit.persistence.entity import Entity
-
-__all__ = ["Counters", "EntityServices", "Host", "ShardOwnership"]
+__all__ = ["Counters", "EntityServices", "ShardOwnership"]
 
 
 class ShardOwnership(Protocol):
@@ -64,26 +62,6 @@ class ShardOwnership(Protocol):
         ...
 
 
-class Host(Protocol):
-    """The holder of the entities of this process."""
-
-    def drives(self, call: Call[Any]) -> bool:
-        """True unless the call is a step of a workflow that another node may run by now."""
-        ...
-
-    def reopen(self, ended: Entity) -> None:
-        """The activation has ended by itself: its successor is to be opened, and takes the calls from now on."""
-        ...
-
-    def opened(self, entity: Entity) -> None:
-        """The entity has begun to handle calls."""
-        ...
-
-    def unreadable(self, entity: Entity) -> None:
-        """It could not be opened, and its callers have been told: later calls begin afresh."""
-        ...
-
-
 class Counters(msgspec.Struct, gc=False):
     """Counts of what entities have done in this process, since its start."""
 
@@ -110,8 +88,8 @@ class EntityServices:
     store: Store
     writer: GroupCommit
     settings: PersistenceSettings
-    host: Host
-    recoveries: asyncio.Semaphore
+    drives: Callable[[Call[Any]], bool]
+    """True unless the call is a step of a workflow that another node may run by now."""
     begin_task: Callable[[Coroutine[Any, Any, None], str], None]
     """Runs something in a task that nobody waits for; under this name it is logged if it crashes."""
     snapshots: SnapshotWriter

@@ -47,21 +47,34 @@ _MEMORY_PER_STORED_BYTE: Final = 5
 class Entities:
     """All entities of a region that are in memory."""
 
-    def __init__(self, settings: ShardingSettings, shard_of_number: Callable[[int], Shard], *, name: str) -> None:
+    def __init__(
+        self,
+        services: EntityServices,
+        settings: ShardingSettings,
+        *,
+        name: str,
+        shard_of_number: Callable[[int], Shard],
+        type_of: Callable[[str], EntityType],
+        unread: Callable[[PersistenceId], None],
+    ) -> None:
+        """Begins empty. ``unread`` is told of each entity that leaves because it could not be read."""
+        self._services = services
         self._settings = settings
-        self._shard_of_number = shard_of_number
         self._name = name
+        self._shard_of_number = shard_of_number
+        self._type_of = type_of
+        self._unread = unread
+        self._reopen = self.reopen
+        """Bound once, since every entity keeps it."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._looker: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self._gathering = False
         self._reads = 0
-        self._type_of: Callable[[str], EntityType]
-        self._queue: ActivationQueue
-        self._openings: Openings
+        self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
+        self._openings = Openings(services, opened=self._opened, unreadable=self._unreadable)
         self._opening: set[Entity] = set()
         """Those that have come for the first time and are not open yet."""
-        self._services: EntityServices
         self.bound = 2 * settings.entities_max
         """The number of entities that there are at most."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
@@ -69,15 +82,6 @@ class Entities:
         self._by_shard: dict[int, dict[PersistenceId, Entity]] = {}
         self._sweep_number = 0
         """The number of the sweep: an entity's last use is told in these."""
-
-    def start(self, services: EntityServices, type_of: Callable[[str], EntityType]) -> None:
-        """``type_of`` a name raises ``ConfigurationError`` where this program has no such type."""
-        self._services = services
-        self._type_of = type_of
-        self._openings = Openings(services)
-        self._queue = ActivationQueue(
-            calls_max=self._settings.buffer_max_calls, entity_calls_max=services.settings.calls_max
-        )
 
     def stop_sweeping(self) -> None:
         for timer in (self._sweeper, self._looker):
@@ -99,11 +103,6 @@ class Entities:
     @property
     def all_idle(self) -> bool:
         return not self._queue and all(entity.idle for entity in self.here.values())
-
-    @property
-    def waiting(self) -> int:
-        """For metrics: entities that wait to come into memory."""
-        return len(self._queue)
 
     def _of(self, shard: Shard) -> Iterable[Entity]:
         """Those in memory that belong to the shard."""
@@ -132,12 +131,11 @@ class Entities:
 
     def bring_in(self, call: Call[Any], shard: Shard) -> None:
         """A call for an entity that is not."""
-        _overloaded(self._queue.add(shard.shard, call), f"what waits to come into memory on {self._name}", self._limit)
+        self._shed(self._queue.add(shard.shard, call))
         self.go_on()
 
-    @property
-    def _limit(self) -> int:
-        return self._settings.buffer_max_calls
+    def _shed(self, calls: list[Call[Any]]) -> None:
+        _overloaded(calls, f"what waits to come into memory on {self._name}", self._settings.buffer_max_calls)
 
     def go_on(self) -> None:
         """There is something to be brought in, or room for it; those of one turn of the loop come together."""
@@ -175,8 +173,7 @@ class Entities:
 
     def _tick(self) -> None:
         self._ticker = None
-        hopeless = self._queue.tick(self._services.loop.time())
-        _overloaded(hopeless, f"what waits to come into memory on {self._name}", self._limit)
+        self._shed(self._queue.tick(self._services.loop.time()))
         if self._queue:
             self._ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick)
 
@@ -188,7 +185,7 @@ class Entities:
                 _overloaded(calls, f"the memory for entities of {self._name}", self.bound)
                 return None
         try:
-            entity = Entity(self._type_of(pid.type), pid, shard, self._services)
+            entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reopen)
         except Exception as error:  # noqa: BLE001 - a constructor may raise anything; its callers are told
             without_frames(error)
             failure = Unavailable(str(pid), f"it cannot be made: {error!r}")
@@ -213,16 +210,21 @@ class Entities:
         if self._sweeper is None:
             self._sweep_later()
 
-    def opened(self, entity: Entity) -> None:
+    def _opened(self, entity: Entity) -> None:
         """It has begun to handle calls: there is room for another."""
         if entity in self._opening:
             self._opening.discard(entity)
             self.go_on()
 
+    def _unreadable(self, entity: Entity) -> None:
+        if not entity.ended:
+            self.remove(entity)
+        self._unread(entity.pid)
+
     def reopen(self, ended: Entity) -> None:
         """An activation has ended by itself: its successor takes the calls from now on, once it is open."""
         try:
-            entity = Entity(ended.entity_type, ended.pid, ended.shard, self._services)
+            entity = Entity(ended.entity_type, ended.pid, ended.shard, self._services, self._reopen)
         except Exception as error:  # noqa: BLE001 - as in _activate
             self.remove(ended)
             for call in ended.take_back():
@@ -282,7 +284,7 @@ class Entities:
         del of_shard[entity.pid]
         if not of_shard:
             del self._by_shard[entity.shard.shard]
-        self.opened(entity)
+        self._opened(entity)
         entity.leave()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:

@@ -1,7 +1,7 @@
 """Region (a shell): where calls come in, and which way they take.
 
-A call is given its id here, once. Its entity's shard is acquired when the first call for it arrives; until then calls
-wait, within bounds and their deadlines. A call for an entity that is in memory is handled in the turn of the loop in
+A call is given its id here, once. While its shard has no owner that takes calls, it
+waits, within bounds and its deadline. A call for an entity that is in memory is handled in the turn of the loop in
 which it comes.
 """
 
@@ -21,7 +21,6 @@ from actorkit.loops import elsewhere, running_loop
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
-from actorkit.persistence.entity import Entity
 from actorkit.persistence.messages import DELIVERY
 from actorkit.persistence.services import EntityServices
 from actorkit.sharding.entities import Entities
@@ -53,7 +52,7 @@ class Sharing(Protocol):
 
 
 class Region:
-    """The entities of one process. Implements ``CallTarget`` for references and ``Host`` for entities."""
+    """The entities of one process. Implements ``CallTarget``."""
 
     def __init__(
         self,
@@ -77,12 +76,9 @@ class Region:
         self._unread = unread
         self._types: dict[str, EntityType] = {}
         self._by_number: dict[int, Shard] = {}
-        self.memory = Entities(settings, self.shard, name=str(node))
-        """The entities that are in memory."""
-        self._here = self.memory.here
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
-        self._draining = False
+        self.is_stopping = False
         """Stopping has begun: only what is in progress is brought to its end."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._router: Router
@@ -93,8 +89,6 @@ class Region:
         """Called with each shard that has come to be owned here."""
         self.evicted: Callable[[Shard], None] = lambda shard: None
         """Called with each shard of which nothing in memory counts any more, before another node has it."""
-        self._services: EntityServices
-        self.leases: Leases
 
     def start(self, services: EntityServices) -> None:
         self._services = services
@@ -108,11 +102,19 @@ class Region:
             fatal=services.fatal,
         )
         self.leases.start()
-        self.memory.start(services, self.known)
+        self.memory = Entities(
+            services,
+            self._settings,
+            name=str(self._node),
+            shard_of_number=self.shard,
+            type_of=self.known,
+            unread=self._unread,
+        )
+        self._here = self.memory.here
 
     async def stop(self) -> None:
         """Takes no more calls, waits for those in progress, here and at other nodes, and gives the shards up."""
-        self._draining = True
+        self.is_stopping = True
         self.memory.stop_sweeping()
         for shard in self._by_number.values():
             while shard.waiting:
@@ -130,7 +132,7 @@ class Region:
 
     def give_up(self, why: str) -> None:
         """From now on no call is taken, and all that wait end at once, with what can be said honestly."""
-        self._draining = True
+        self.is_stopping = True
         for call in self._deadlines.pending():
             if isinstance(call, Call):
                 call.give_up(why)
@@ -239,11 +241,6 @@ class Region:
         call.begun_s -= message.age_s
         return call
 
-    @property
-    def is_stopping(self) -> bool:
-        """True if no more calls are taken."""
-        return self._draining
-
     # --------------------------------------------------------------------------------------------------------- calls
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
@@ -255,7 +252,7 @@ class Region:
         if running_loop() is not self._loop:
             call.close()
             raise elsewhere(f"{call!r}")
-        if here.turn is not None:
+        if here.decision is not None:
             raise RuntimeError(f"{call!r} was begun by a handler, which cannot wait for others: self.send(...) it")
         if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
@@ -266,30 +263,21 @@ class Region:
         if not call.command_id:
             call.command_id = f"{self._id_prefix}{order}"
         entity = self._here.get(call.pid)
-        if entity is not None and entity.shard.direct and call.pid not in self._lanes and not self._draining:
+        if self.is_stopping:
+            self._refuse_stopping(call)
+        elif entity is not None and entity.shard.direct and call.pid not in self._lanes:
             self.memory.take(entity, call)
         else:
-            self._deliver(call)
+            self._router.submit(self._number_of(call), call)
         return call.future
 
     def _has_begun(self, call: Call[Any], within_s: float) -> None:
         loop = self._loop
-        bucket = self._deadlines.recent.get(within_s)
-        if bucket is None:
-            bucket = self._deadlines.within(within_s)
-        bucket[call] = None
-        call.bucket = bucket
         now_s = call.begun_s = loop.time()
-        call.deadline = now_s + within_s
+        deadline = call.deadline = now_s + within_s
+        call.bucket = self._deadlines.add(deadline, call)
         call.future = loop.create_future()
         call.progress = "queued"
-
-    def _deliver(self, call: Call[Any]) -> None:
-        """The long way: its entity is not in memory, or its shard not served here."""
-        if self._draining:
-            self._refuse_stopping(call)
-            return
-        self._router.submit(self._number_of(call), call)
 
     def _refuse_stopping(self, call: Call[Any]) -> None:
         call.fail(Unavailable(str(self._node), "it is stopping"))
@@ -339,19 +327,6 @@ class Region:
             shard = self._by_number[number] = Shard(number, self.leases, self._membership.valid)
         return shard
 
-    # ---------------------------------------------------------------------------------------------- entities that end
-
-    def reopen(self, ended: Entity) -> None:
-        self.memory.reopen(ended)
-
-    def opened(self, entity: Entity) -> None:
-        self.memory.opened(entity)
-
-    def unreadable(self, entity: Entity) -> None:
-        if not entity.ended:
-            self.memory.remove(entity)
-        self._unread(entity.pid)
-
     def evict(self, shard: Shard) -> None:
         """Nothing in memory of the shard counts any more: its entities leave, and whatever has no answer is routed
         anew."""
@@ -389,7 +364,7 @@ class Region:
             if not shard.direct:
                 return
             call = waiting.popleft()
-            if self._draining:
+            if self.is_stopping:
                 self._refuse_stopping(call)
             elif call.progress == "queued":
                 self._take(shard, call)

@@ -1,6 +1,6 @@
 """Rehearsal: one handler of one entity is run for its test, without a loop, a journal, a clock or a random source.
 
-The entity's history is decoded and folded by the ``EntityType`` that production uses, and the ``Turn`` is the one in
+The entity's history is decoded and folded by the ``EntityType`` that production uses, and the ``Decision`` is the one in
 which production runs handlers, so what passes here passes there. What differs is the surroundings: time stands still,
 ids are numbered, and what the handler sends, or wants to be reminded of, is only noted down.
 
@@ -19,7 +19,7 @@ from actorkit.errors import HandlerFailed, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.deciding import Turn
+from actorkit.persistence.deciding import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
@@ -66,18 +66,18 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         [message] = delivered(delivery, self.entity_type)
         return msgspec.structs.replace(self, time_us=max(reminder.at_us, self.now_us)), message
 
-    def after(self, turn: Turn) -> Setting:
-        """Returns what is found once everything is stored that comes of the turn."""
-        if turn.ending is not None and not isinstance(turn.ending, Rejected):
+    def after(self, decision: Decision) -> Setting:
+        """Returns what is found once everything is stored that comes of the decision."""
+        if decision.ending is not None and not isinstance(decision.ending, Rejected):
             # A reminder whose command has failed is tried again.
             return self
         reminders = dict(self.reminders)
-        if turn.settles is not None and turn.settles.name is not None:
-            del reminders[turn.settles.name]
+        if decision.settles is not None and decision.settles.name is not None:
+            del reminders[decision.settles.name]
         history = self.history
-        if turn.ending is None:
-            history = self._following(tuple(turn.events) or ((NO_EVENT,) if turn.has_decided else ()))
-            reminders.update(turn.reminders or {})
+        if decision.ending is None:
+            history = self._following(tuple(decision.events) or ((NO_EVENT,) if decision.has_decided else ()))
+            reminders.update(decision.reminders or {})
         left = {name: reminder for name, reminder in reminders.items() if reminder.at_us}
         return msgspec.structs.replace(self, history=history, reminders=left)
 
@@ -100,7 +100,7 @@ class Reminded(NamedTuple):
 class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one handler."""
 
-    turn: Turn
+    decision: Decision
     state: Any
     """The state afterwards, as the events alone give it."""
     actor: Any
@@ -109,21 +109,21 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def call(self) -> Call[Any]:
-        return self.turn.call
+        return self.decision.call
 
     @property
     def reply(self) -> Any:
-        return self.turn.reply
+        return self.decision.reply
 
     @property
     def rejected(self) -> Rejected | None:
-        ending = self.turn.ending
+        ending = self.decision.ending
         return ending if isinstance(ending, Rejected) else None
 
     @property
     def error(self) -> BaseException | None:
         """The error that the handler raised, or that is in what it gave: callers would get ``HandlerFailed``."""
-        ending = self.turn.ending
+        ending = self.decision.ending
         if ending is None or isinstance(ending, Rejected):
             return None
         return ending.__cause__ or ending
@@ -132,24 +132,24 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
     def emitted(self) -> tuple[Event, ...]:
         """Copies of their own: the state may keep, and later change, what the applied ones hold."""
         decode = self.after.entity_type.codec.decode
-        return () if self.turn.ending else tuple(decode(e.type, e.version, e.payload) for e in self.turn.events)
+        return () if self.decision.ending else tuple(decode(e.type, e.version, e.payload) for e in self.decision.events)
 
     @property
     def sent(self) -> tuple[Call[Any], ...]:
         """The calls that others are to handle, in order."""
-        return () if self.turn.ending else tuple(self._made(each.call) for each in self.turn.sends or ())
+        return () if self.decision.ending else tuple(self._made(each.call) for each in self.decision.sends or ())
 
     @property
     def reminded(self) -> tuple[Reminded, ...]:
         """Reminders that it has set or taken back."""
-        set = () if self.turn.ending or self.turn.reminders is None else self.turn.reminders.values()
+        set = () if self.decision.ending or self.decision.reminders is None else self.decision.reminders.values()
         return tuple(Reminded(name, at_us, self._made(call) if at_us else None) for name, at_us, call in set)
 
     def _made(self, stored: bytes) -> Call[Any]:
         """The call that the handler has made, of which this is the stored form."""
         asked = decode_stored_call(stored)
         wanted = asked.target, asked.handler, asked.arguments
-        for call in self.turn.made or ():
+        for call in self.decision.made or ():
             if (str(call.pid), call.handler.name, call.encoded_args) == wanted:
                 return call
         raise AssertionError(
@@ -158,7 +158,7 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class _Entity:
+class _RehearsedEntity:
     """Stands in for the live entity while one handler runs. Implements ``Decider``."""
 
     def __init__(self, setting: Setting) -> None:
@@ -185,32 +185,32 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
 
     Raises ``AssertionError`` for mistakes in ``@applies`` methods, and in handlers that change the state.
     """
-    entity = _Entity(setting)
+    entity = _RehearsedEntity(setting)
     actor = setting.entity_type.cls()
     actor.attach(entity)
-    turn = logs.here.turn = Turn(entity, call, setting.now_us, settles)
+    decision = logs.here.decision = Decision(entity, call, setting.now_us, settles)
     try:
-        turn.run(actor)
-        if turn.ending is None:
-            turn.ending = _unfit(turn, actor)
+        decision.run(actor)
+        if decision.ending is None:
+            decision.ending = _unfit(decision, actor)
     finally:
-        logs.here.turn = None
-    after = setting.after(turn)
+        logs.here.decision = None
+    after = setting.after(decision)
     # A handler that fails, or that refuses after having emitted, costs the entity its memory; only otherwise does what
     # it did to the state live on.
-    lives_on = turn.ending is None or (isinstance(turn.ending, Rejected) and not turn.events)
+    lives_on = decision.ending is None or (isinstance(decision.ending, Rejected) and not decision.events)
     live = entity.state if lives_on else None
     state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call))
     after = msgspec.structs.replace(after, ids=tuple(entity.ids), ids_made=entity.ids_made)
-    return Rehearsed(turn=turn, state=state, actor=actor, after=after)
+    return Rehearsed(decision=decision, state=state, actor=actor, after=after)
 
 
-def _unfit(turn: Turn, actor: Any) -> HandlerFailed | None:
+def _unfit(decision: Decision, actor: Any) -> HandlerFailed | None:
     """Finds what is wrong with what a handler gives, though it has not failed: others would insist on it."""
-    if turn.has_decided:
+    if decision.has_decided:
         try:
-            for view in turn.entity.entity_type.published.values():
+            for view in decision.entity.entity_type.published.values():
                 view.shown(actor, strictly=True)
         except Exception as error:  # noqa: BLE001 - a published method may raise anything
-            return turn.failure(error)
+            return decision.failure(error)
     return None

@@ -32,13 +32,12 @@ async def test_everything_expires_within_100_ms_after_its_deadline(
     await asyncio.sleep(start_s)
     items = [(Item(), loop.time() + delay_s) for _ in range(2)]
     deadlines.add(items[0][1], items[0][0])
-    deadlines.within(delay_s)[items[1][0]] = None
+    deadlines.add(items[1][1], items[1][0])
     for step_s in (0.02, 0.02):
         await asyncio.sleep(step_s)
         item = Item()
         items.append((item, loop.time() + delay_s))
-        bucket = deadlines.recent.get(delay_s)
-        (deadlines.within(delay_s) if bucket is None else bucket)[item] = None
+        deadlines.add(loop.time() + delay_s, item)
     await asyncio.sleep(delay_s + 0.2)
     for item, deadline in items:
         (at,) = item.expired_at
@@ -49,20 +48,9 @@ async def test_everything_expires_within_100_ms_after_its_deadline(
 async def test_what_is_discarded_does_not_expire(deadlines: Deadlines) -> None:
     item, gone = Item(), Item()
     deadlines.add(1.0, item)
-    deadlines.add(1.0, gone)
-    deadlines.discard(gone)
-    deadlines.discard(gone)
+    deadlines.add(1.0, gone).pop(gone)
     await asyncio.sleep(2)
     assert (len(item.expired_at), len(gone.expired_at)) == (1, 0)
-
-
-async def test_adding_again_replaces_the_deadline(deadlines: Deadlines) -> None:
-    item = Item()
-    deadlines.add(1.0, item)
-    deadlines.add(3.0, item)
-    await asyncio.sleep(5)
-    assert [round(at, 1) for at in item.expired_at] == [3.0] or item.expired_at[0] <= 3.1
-    assert len(item.expired_at) == 1
 
 
 async def test_what_is_due_together_expires_in_the_order_of_addition(deadlines: Deadlines) -> None:
@@ -91,12 +79,11 @@ async def test_expiring_one_may_discard_another(deadlines: Deadlines) -> None:
         def expire(self) -> None:
             super().expire()
             for victim in self.victims:
-                deadlines.discard(victim)
+                buckets[victim].pop(victim, None)
 
     pair: list[Item] = []
     pair += [Killer(pair), Killer(pair)]
-    for item in pair:
-        deadlines.add(1.0, item)
+    buckets = {item: deadlines.add(1.0, item) for item in pair}
     await asyncio.sleep(2)
     assert sorted(len(item.expired_at) for item in pair) == [0, 1]
 
@@ -120,15 +107,9 @@ async def test_memory_is_bounded_by_what_is_in_flight_however_long_the_deadlines
     deadlines.add(100_000.0, keep)
     for number in range(10_000):
         item = Item()
-        deadlines.add(1_000.0 + number, item)
-        deadlines.discard(item)
-        with_own = deadlines.within(2_000.0 + number)
-        with_own[item] = None
-        del with_own[item]
+        deadlines.add(1_000.0 + number, item).pop(item)
     assert len(deadlines) == 1
     assert len(deadlines._buckets) < 100
-    assert len(deadlines._where) == 1
-    assert len(deadlines.recent) <= 64
 
 
 async def test_closing_expires_nothing(deadlines: Deadlines) -> None:

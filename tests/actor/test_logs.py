@@ -81,7 +81,7 @@ async def test_a_failure_is_logged_with_its_traceback_and_without_local_variable
 def test_a_mapping_will_do_and_what_the_line_says_itself_wins() -> None:
     token = logs.current.set({"actor": "/a", "entity": "E/1"})
     try:
-        assert logs.turn_fields(None, "info", {"actor": "mine"}) == {"actor": "mine", "entity": "E/1"}
+        assert logs.add_context(None, "info", {"actor": "mine"}) == {"actor": "mine", "entity": "E/1"}
     finally:
         logs.current.reset(token)
 

@@ -90,17 +90,20 @@ def _answers_leave_at_once() -> list[Any]:
     def submitted(self: Entity, answer: Answer, append: Any) -> None:
         self.let_out(answer)
         # What has left cannot leave again; the rest goes on as ever.
-        answer.views, answer.snapshot, answer.then = (), None, lambda: None
+        answer.views, answer.snapshot, answer.then = (), None, lambda entity: None
         submit(self, answer, append)
+
+    def answered(self: Entity, call: Any, reply: Any, ending: Any, size_bytes: int = 0) -> None:
+        self.let_out(Answer(call, reply, ending, 0, 0))
 
     return [
         patch.object(Entity, "_submit", submitted),
-        patch.object(Entity, "answer_from_memory", lambda self, answer: self.let_out(answer)),
+        patch.object(Entity, "answer_from_memory", answered),
     ]
 
 
 def _nothing_was_done_before() -> list[Any]:
-    async def nothing(self: Repetitions, call: Any) -> None:
+    async def nothing(self: Repetitions, call: Any, now_us: int) -> None:
         return None
 
     return [
@@ -169,10 +172,12 @@ def _undos_are_noted_afterwards() -> list[Any]:
 
 
 def _every_step_is_believed() -> list[Any]:
-    def handled(self: Repetitions, call: Any, shard: int, epoch: int) -> bool:
-        return self._entity.decide(call) if call.attempt == 1 else self._look_up(call)
+    accepts = Entity._accepts_driver
 
-    return [patch.object(Repetitions, "_handle_step", handled)]
+    def accepted(self: Entity, call: Any, shard: int, epoch: int) -> bool:
+        return call.key is not None or accepts(self, call, shard, epoch)
+
+    return [patch.object(Entity, "_accepts_driver", accepted)]
 
 
 _ANSWERS = frozenset({"A", "B", "C", "D", "F", "G", "I", "P2", "P3", "P10", "E"})

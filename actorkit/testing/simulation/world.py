@@ -207,7 +207,7 @@ class World:
         """Log lines become lines of the trace."""
         configured, before = structlog.is_configured(), structlog.get_config()
         structlog.configure(
-            processors=[logs.turn_fields, self._log],
+            processors=[logs.add_context, self._log],
             wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING),
             logger_factory=structlog.ReturnLoggerFactory(),
             cache_logger_on_first_use=False,
