@@ -15,7 +15,7 @@ from actorkit.config import SystemSettings
 from actorkit.ids import shard_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.testing.faulty_journal import Fault, FaultyJournal
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.test_node_of_a_cluster import Purse
 
 DRAIN_S = 0.3
@@ -52,9 +52,9 @@ async def one_at(system: ActorSystem) -> str:
     raise AssertionError("it owns nothing")
 
 
-@pytest.mark.parametrize("fault", [Fault.HANG, Fault.HANG_LOST])
+@pytest.mark.parametrize("fault", [BatchFault.HANG, BatchFault.HANG_LOST])
 async def test_an_append_that_hangs_is_left_behind_and_its_command_acts_once_at_the_next_owner(
-    tmp_path: Path, fault: Fault
+    tmp_path: Path, fault: BatchFault
 ) -> None:
     async with two(tmp_path) as (leaving, staying, journal):
         id = await one_at(leaving)
@@ -76,7 +76,7 @@ async def test_an_append_that_hangs_is_left_behind_and_its_command_acts_once_at_
 async def test_an_append_that_was_stored_without_an_answer_is_found_by_the_next_owner(tmp_path: Path) -> None:
     async with two(tmp_path) as (leaving, staying, journal):
         id = await one_at(leaving)
-        journal.faults.append(Fault.HANG)
+        journal.faults.append(BatchFault.HANG)
         call = asyncio.ensure_future(leaving.get(Purse, id).put.options(deadline_s=30)(1))
         while not journal.hung:
             await asyncio.sleep(0)

@@ -21,7 +21,7 @@ from actorkit.actor.dead_letters import DeadLetters, Reason
 from actorkit.actor.mailbox import NOTHING, Ask, Mailbox, StashFull
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
-from actorkit.actor.supervision import Directive, RestartHistory, SupervisionStrategy, Verdict, supervise
+from actorkit.actor.supervision import Directive, RestartHistory, Ruling, SupervisionStrategy, supervise
 from actorkit.actor.timers import Timers
 from actorkit.clock import Clock, Randomness
 from actorkit.deadlines import Deadlines
@@ -278,13 +278,13 @@ class Cell(ActorContext):
             self.above.notify(error)
         return directive is Directive.RESUME
 
-    def judge(self, history: RestartHistory, error: Exception) -> Verdict:
+    def judge(self, history: RestartHistory, error: Exception) -> Ruling:
         """Decide about a child's failure."""
         try:
             return supervise(self._strategy, history, error, self.mailbox.loop.time(), self.randomness.uniform())
         except Exception as broken:  # noqa: BLE001 - a decider that fails decides nothing: let the parent's parent do it
             self._log("the decider failed", broken)
-            return Verdict(Directive.ESCALATE, 0.0, history)
+            return Ruling(Directive.ESCALATE, 0.0, history)
 
     def notify(self, notice: Terminated | Exception) -> None:
         """Have it heed something before all messages."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-__all__ = ["Directive", "RestartHistory", "SupervisionStrategy", "Verdict", "by_type", "supervise"]
+__all__ = ["Directive", "RestartHistory", "Ruling", "SupervisionStrategy", "by_type", "supervise"]
 
 
 class Directive(Enum):
@@ -84,7 +84,7 @@ class RestartHistory(NamedTuple):
     at_s: tuple[float, ...] = ()
 
 
-class Verdict(NamedTuple):
+class Ruling(NamedTuple):
     """The decision on one failure."""
 
     directive: Directive
@@ -96,15 +96,15 @@ class Verdict(NamedTuple):
 
 def supervise(
     strategy: SupervisionStrategy, history: RestartHistory, error: Exception, now_s: float, uniform: float
-) -> Verdict:
+) -> Ruling:
     """Decide on one failure. ``uniform`` is in [0, 1). Raises only what the strategy's own decider raises."""
     directive = strategy.decider(error)
     recent = tuple(at for at in history.at_s if at > now_s - strategy.window_s)
     if directive is not Directive.RESTART:
-        return Verdict(directive, 0.0, RestartHistory(recent))
+        return Ruling(directive, 0.0, RestartHistory(recent))
     if len(recent) >= strategy.restarts_max:
-        return Verdict(strategy.exhausted, 0.0, RestartHistory(recent))
+        return Ruling(strategy.exhausted, 0.0, RestartHistory(recent))
     # The exponent is bounded by the budget; ldexp-like overflow is cut before it can happen.
     delay_s = min(strategy.backoff_max_s, strategy.backoff_min_s * 2.0 ** min(len(recent), 60))
     spread = 1 + strategy.jitter * (2 * uniform - 1)
-    return Verdict(Directive.RESTART, delay_s * spread, RestartHistory((*recent, now_s)))
+    return Ruling(Directive.RESTART, delay_s * spread, RestartHistory((*recent, now_s)))

@@ -21,7 +21,7 @@ from actorkit.persistence.history import HistoryEntry, plain, read_history
 from actorkit.persistence.known_forms import modules_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.outcomes import Outcome, decode_outcomes, stored_refusal
+from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
 
 __all__ = ["entities", "history"]
 
@@ -147,7 +147,7 @@ def _of_a_run(name: str, value: Any) -> Any:
         return f"{len(data):,} bytes"
 
 
-def _outcome(outcome: Outcome) -> dict[str, Any]:
+def _outcome(outcome: StepOutcome) -> dict[str, Any]:
     if outcome.refusal:
         return {"step": outcome.name, "refusal": str(stored_refusal(outcome.refusal))}
     return {"step": outcome.name, "reply": plain(msgspec.msgpack.decode(outcome.reply)) if outcome.reply else None}

@@ -1,7 +1,7 @@
 """Cluster (a shell): announces this node in the store, and tells the rest of the process who the members are.
 
 As long as the store confirms it, this node may answer from memory what it owns. Once it is no member any more,
-``Owner`` is told to forget what it has, and another life begins within the same process.
+``ShardOwner`` is told to forget what it has, and another life begins within the same process.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ import msgspec
 import structlog
 
 from actorkit.clock import Clock, Randomness
-from actorkit.cluster.member import Change, Member, Status, changes
+from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 
-__all__ = ["Cluster", "Look", "Messenger", "Owner"]
+__all__ = ["Cluster", "Look", "Messenger", "ShardOwner"]
 
 M = TypeVar("M", bound=msgspec.Struct)
 
@@ -31,7 +31,7 @@ _INCARNATION_BYTES = 8
 _SAY_AGAIN_S = 60.0
 """The interval at which it is said that this node still joins."""
 _OWN_ADDRESS = "they take each other's connections: give each an address of its own (listen, advertise)"
-_GRAVE = (Change.EXCLUDED, Change.GONE, Change.UNREACHABLE)
+_GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
 class Look(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
@@ -53,7 +53,7 @@ class Messenger(Protocol):
         ...
 
 
-class Owner(Protocol):
+class ShardOwner(Protocol):
     """The shards that this node owns as a member."""
 
     def confirmed(self) -> None:
@@ -94,7 +94,7 @@ class Cluster:
         self._departed: dict[str, None] = {}
         """Lives that have ended, of which the store has not been told."""
         self._members: tuple[Member, ...] = ()
-        self._owner: Owner
+        self._owner: ShardOwner
         self._subscribers: dict[Callable[[], None], None] = {}
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
@@ -106,7 +106,7 @@ class Cluster:
         self._said_shared: dict[str, tuple[str, ...]] = {}
         self._stopped = False
         self._valid_until_s = float("-inf")
-        self.changes: Counter[Change] = Counter()
+        self.changes: Counter[MemberChange] = Counter()
         """For metrics: how often each kind of change has happened."""
         messenger.register(Look, lambda peer, look: self.look())
 
@@ -176,7 +176,7 @@ class Cluster:
 
     # --------------------------------------------------------------------------------------------------- its life
 
-    def start(self, owner: Owner) -> None:
+    def start(self, owner: ShardOwner) -> None:
         """Begins to announce this node. The messenger has to be able to send."""
         self._owner = owner
         self._task = asyncio.get_running_loop().create_task(self._live(), name="actorkit.cluster")
@@ -307,7 +307,7 @@ class Cluster:
         self._core = self._born(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
         if self._leaving:
             self._core.leave(self._clock.lease_s())
-        self.changes[Change.EXCLUDED] += 1
+        self.changes[MemberChange.EXCLUDED] += 1
         _log.warning("cluster.excluded", node=str(node), why=why, hint="it joins again")
         self._owner.excluded()
 

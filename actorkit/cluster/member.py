@@ -9,7 +9,7 @@ import msgspec
 
 from actorkit.ids import NodeId
 
-__all__ = ["Change", "Member", "Status", "changes"]
+__all__ = ["Member", "MemberChange", "Status", "changes"]
 
 
 class Status(IntEnum):
@@ -45,7 +45,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.node} at {self.address or 'no address'} ({state if self.reachable else f'{state}, unreachable'})"
 
 
-class Change(Enum):
+class MemberChange(Enum):
     """The kinds of change to a member, as one node sees it."""
 
     JOINED = "joined"
@@ -60,19 +60,19 @@ class Change(Enum):
     """This node was a member no more. It forgets what it has in memory, and joins again."""
 
 
-def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[Change, Member]]:
+def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[MemberChange, Member]]:
     """Lists the changes between two views of the members, in the order in which one member lives."""
     known = {member.node: member for member in before}
     for member in after:
         old = known.pop(member.node, None)
         if old is None:
-            yield Change.JOINED, member
+            yield MemberChange.JOINED, member
         status = Status.JOINING if old is None else old.status
         if status < Status.UP <= member.status:
-            yield Change.UP, member
+            yield MemberChange.UP, member
         if status < Status.LEAVING <= member.status:
-            yield Change.LEAVING, member
+            yield MemberChange.LEAVING, member
         if old is not None and old.reachable != member.reachable:
-            yield Change.REACHABLE if member.reachable else Change.UNREACHABLE, member
+            yield MemberChange.REACHABLE if member.reachable else MemberChange.UNREACHABLE, member
     for old in known.values():
-        yield Change.GONE, old
+        yield MemberChange.GONE, old

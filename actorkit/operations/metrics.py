@@ -11,7 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from actorkit.cluster.cluster import Cluster
-from actorkit.cluster.member import Change, Status
+from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.services import Counters
@@ -171,7 +171,7 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
     by_status = {status.name.lower(): members[status] for status in Status}
     unreachable = sum(not member.reachable for member in cluster.members)
     valid = "1 while this node surely is a member, so that it may answer from memory, else 0."
-    changes = {change.value: cluster.changes[change] for change in Change}
+    changes = {change.value: cluster.changes[change] for change in MemberChange}
     yield _gauge("cluster_members", "Members, as this node sees them.", by_status, "status")
     yield _gauge("cluster_unreachable_members", "Members to which this node has no connection.", unreachable)
     yield _gauge("cluster_valid", valid, cluster.valid())

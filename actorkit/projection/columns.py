@@ -46,7 +46,7 @@ class _Exact(sa.types.TypeDecorator[Decimal]):
         return None if value is None else Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
 
 
-class _Member(sa.types.TypeDecorator[Enum]):
+class _EnumByValue(sa.types.TypeDecorator[Enum]):
     """A member of an enum, by its value: text or a whole number."""
 
     impl = sa.Text
@@ -156,7 +156,7 @@ def _type_of(declared: Any) -> sa.types.TypeEngine[Any] | None:
     if isinstance(declared, type) and issubclass(declared, Enum):
         values = [each.value for each in declared]
         is_plain = all(type(value) is str for value in values) or all(type(value) is int for value in values)
-        return _Member(declared) if is_plain else None
+        return _EnumByValue(declared) if is_plain else None
     return _TYPES.get(declared)
 
 

@@ -16,7 +16,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.records import decode_metadata
 from actorkit.sharding.region import declared_types
 
-__all__ = ["Cause", "Handler", "Sources", "cause_of", "handlers_of", "on"]
+__all__ = ["Cause", "EventHandler", "Sources", "cause_of", "handlers_of", "on"]
 
 E = TypeVar("E", bound=Event)
 F = TypeVar("F", bound=Callable[..., Any])
@@ -46,7 +46,7 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
         return f"{self.type}/{self.entity}/{self.version}"
 
 
-class Handler(msgspec.Struct, frozen=True):
+class EventHandler(msgspec.Struct, frozen=True):
     """The method for events of one class."""
 
     function: Callable[..., Any]
@@ -70,9 +70,9 @@ def on(*events: type[E], when: Callable[[E], bool] | None = None) -> Callable[[F
     return mark
 
 
-def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[type[Event], Handler]:
+def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[type[Event], EventHandler]:
     """The marked methods of a class by event: plain ones, or such that wait, and may get a connection at the end."""
-    found: dict[type[Event], Handler] = {}
+    found: dict[type[Event], EventHandler] = {}
     member: Any
     for name, member in inspect.getmembers(cls, callable):
         for event in getattr(member, "on_events", ()):
@@ -86,7 +86,7 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
                 raise DeclarationError(f"{cls.__qualname__}.{name} has to be {form}, or have the cause after the event")
             wants_cause = parameters == 2
             _check_annotations(f"{cls.__qualname__}.{name}", member, event, wants_cause)
-            found[event] = Handler(member, wants_cause, member.on_when)
+            found[event] = EventHandler(member, wants_cause, member.on_when)
     if not found:
         raise DeclarationError(f"{cls.__qualname__} has no method marked with @on: no event would ever reach it")
     return found
@@ -109,12 +109,14 @@ def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: 
 class Sources:
     """The events that there are methods for, and the entities that have them."""
 
-    def __init__(self, declared: type[Any], handlers: Mapping[type[Event], Handler], of: Sequence[type[Any]]) -> None:
+    def __init__(
+        self, declared: type[Any], handlers: Mapping[type[Event], EventHandler], of: Sequence[type[Any]]
+    ) -> None:
         """``of`` names the entities; else it is all that this program declares. Raises ``DeclarationError`` for an
         event that none of them has."""
         self.types: dict[str, EntityType] = {}
-        self._handlers: dict[tuple[str, str], Handler] = {}
-        self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], Handler]] = {}
+        self._handlers: dict[tuple[str, str], EventHandler] = {}
+        self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], EventHandler]] = {}
         """With what decodes an event in its current version, as most are."""
         self._prefixes: dict[str, tuple[str, ...]] = {}
         """By event, how the streams begin that have it."""

@@ -32,9 +32,9 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, show, upsert
-from actorkit.projection.outputs import Failure, Output, is_ended
+from actorkit.projection.outputs import FailedEvent, Output, is_ended
 
-__all__ = ["Filler", "ProjectionSettings", "Source"]
+__all__ = ["EventSource", "Filler", "ProjectionSettings"]
 
 _log = structlog.get_logger("actorkit.projection")
 
@@ -73,7 +73,7 @@ class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How long telling one may take. What has come meanwhile waits for it."""
 
 
-class Source(Protocol):
+class EventSource(Protocol):
     """Where events come from."""
 
     @property
@@ -100,9 +100,9 @@ class _Page(NamedTuple):
 class _Aside(NamedTuple):
     """By entity, its first event that cannot be taken now."""
 
-    foreign: dict[str, Failure]
+    foreign: dict[str, FailedEvent]
     """Only another release has a method for it."""
-    behind: dict[str, Failure]
+    behind: dict[str, FailedEvent]
     """One before it was put aside."""
 
 
@@ -115,7 +115,7 @@ class Filler:
 
     def __init__(
         self,
-        source: Source,
+        source: EventSource,
         engine: AsyncEngine,
         output: Output,
         settings: ProjectionSettings,
@@ -458,23 +458,25 @@ class Filler:
             if not is_wanted and f"{record.stream.partition('/')[0]}/{record.type}" not in self._foreign:
                 continue
             if record.stream in waiting:
-                aside.behind.setdefault(record.stream, Failure(record, _Behind("it waits for what was before it")))
+                aside.behind.setdefault(record.stream, FailedEvent(record, _Behind("it waits for what was before it")))
             elif record.stream in aside.foreign:
                 continue
             elif is_wanted:
                 wanted.append(record)
             else:
-                aside.foreign[record.stream] = Failure(record, LookupError("only another release has a method for it"))
+                aside.foreign[record.stream] = FailedEvent(
+                    record, LookupError("only another release has a method for it")
+                )
         return wanted, aside
 
-    async def _put_aside(self, db: AsyncConnection, failures: Mapping[str, Failure]) -> None:
+    async def _put_aside(self, db: AsyncConnection, failures: Mapping[str, FailedEvent]) -> None:
         for stream, (_, error) in failures.items():
             if not isinstance(error, _Behind):
                 _log.error("projection.put_aside", projection=self._output.name, entity=stream, why=repr(error))
         if failures:
             await db.execute(sa.insert(LETTER), [self._letter(each) for each in failures.values()])
 
-    def _letter(self, failure: Failure) -> dict[str, Any]:
+    def _letter(self, failure: FailedEvent) -> dict[str, Any]:
         record, error = failure
         return {
             "name": self._output.name,
@@ -542,11 +544,11 @@ class Filler:
             if not failures:
                 more = await self._source.store.read_stream(stream, after=last, limit=1)
                 if more and more[0].position <= until:
-                    failures = {stream: Failure(more[0], _Behind("it is next"))}
+                    failures = {stream: FailedEvent(more[0], _Behind("it is next"))}
             await self._settle(db, now, failures.get(stream))
         return not failures
 
-    async def _take_again(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def _take_again(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         wanted, aside = self._sort(records, ())
         return {**aside.foreign, **await self._output.take(db, wanted)}
 
@@ -557,7 +559,7 @@ class Filler:
         records = [record for record in page if record.position <= until]
         return records, records[-1].sequence if records else after
 
-    async def _settle(self, db: AsyncConnection, letter: Mapping[str, Any], failure: Failure | None) -> None:
+    async def _settle(self, db: AsyncConnection, letter: Mapping[str, Any], failure: FailedEvent | None) -> None:
         """Writes down what became of it. What is next in its entity has a letter of its own."""
         this = LETTER.c.id == letter["id"]
         if letter["state"] == "drop":

@@ -22,10 +22,10 @@ from actorkit.projection.kept import STATE, is_passing, upsert
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.table import Table
 
-__all__ = ["Failure", "Output", "is_ended", "output_of"]
+__all__ = ["FailedEvent", "Output", "is_ended", "output_of"]
 
 
-class Failure(NamedTuple):
+class FailedEvent(NamedTuple):
     """The first event of an entity that could not be taken, and why."""
 
     record: Recorded
@@ -46,7 +46,7 @@ class Output(ABC):
         self.tables = tables
 
     @abstractmethod
-    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         """Takes events in their order; returns by entity where it had to stop.
 
         Raises what ``is_passing``: then nothing was taken.
@@ -65,7 +65,7 @@ def output_of(
     if isinstance(declared, Projection):
         return _Statements(declared)
     if isinstance(declared, AtLeastOnce):
-        return _Told(declared, at_once, patience_s)
+        return _Recipient(declared, at_once, patience_s)
     raise ConfigurationError(
         f"{declared!r} cannot be filled: give the class of a Table, or an instance of a Projection or AtLeastOnce"
     )
@@ -113,13 +113,13 @@ class _Rows(Output):
                 f"meant, as in class {table.__qualname__}(Table, entity=...), or make it a Projection"
             )
 
-    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
         by_id = {stream.partition("/")[2]: some for stream, some in _by_stream(records).items()}
-        failures: dict[str, Failure] = {}
+        failures: dict[str, FailedEvent] = {}
         for id in [id for id in by_id if not is_text(id)]:
             first = by_id.pop(id)[0]
-            failures[first.stream] = Failure(first, ValueError(f"{id!r} is no text that a database keeps"))
+            failures[first.stream] = FailedEvent(first, ValueError(f"{id!r} is no text that a database keeps"))
         found = await db.execute(self._read_newest, {"ids": list(by_id)})
         names = list(found.keys())
         before = {
@@ -143,7 +143,7 @@ class _Rows(Output):
                     if is_passing(error):
                         raise
                     first = by_id[id][0]
-                    failures[first.stream] = Failure(first, error)
+                    failures[first.stream] = FailedEvent(first, error)
         return failures
 
     async def _upsert(self, db: AsyncConnection, rows: list[dict[str, Any]]) -> None:
@@ -151,7 +151,9 @@ class _Rows(Output):
             async with db.begin_nested():
                 await db.execute(self._store, rows)
 
-    def _made(self, id: str, records: Sequence[Recorded], before: Any) -> tuple[list[dict[str, Any]], Failure | None]:
+    def _made(
+        self, id: str, records: Sequence[Recorded], before: Any
+    ) -> tuple[list[dict[str, Any]], FailedEvent | None]:
         """The rows after as many of these events as there are until one fails, and that one."""
         version, failure, checks = self._table.version_name, None, False
         has_moments = bool(self._columns.moments)
@@ -181,7 +183,7 @@ class _Rows(Output):
                     checks = True
                     continue
                 taken = min(taken, len(records) - 1)
-                failure = Failure(records[taken], error)
+                failure = FailedEvent(records[taken], error)
                 # What it has changed before it failed does not count.
                 records = records[:taken]
         return [], failure
@@ -195,7 +197,7 @@ class _Statements(Output):
         super().__init__(projection.projection_name, projection.projection_version, sources, projection.tables)
         self._projection = projection
 
-    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
         # All nodes may change the same rows, in any order: one after the other, they cannot wait for each other.
         mine = STATE.c.name == self.name, STATE.c.version == self.version
@@ -210,7 +212,7 @@ class _Statements(Output):
         else:
             return {}
         # One of them went wrong, and has to be told from the others.
-        failures: dict[str, Failure] = {}
+        failures: dict[str, FailedEvent] = {}
         for record in records:
             if record.stream not in failures:
                 try:
@@ -219,7 +221,7 @@ class _Statements(Output):
                 except Exception as error:
                     if is_passing(error):
                         raise
-                    failures[record.stream] = Failure(record, error)
+                    failures[record.stream] = FailedEvent(record, error)
         return failures
 
     async def _handle(self, db: AsyncConnection, record: Recorded) -> None:
@@ -228,7 +230,7 @@ class _Statements(Output):
             await _called(function(self._projection, *arguments, db))
 
 
-class _Told(Output):
+class _Recipient(Output):
     """Whom an ``AtLeastOnce`` tells: several at once, and each entity's events in their order."""
 
     def __init__(self, telling: AtLeastOnce, at_once: int, patience_s: float) -> None:
@@ -239,13 +241,13 @@ class _Told(Output):
         self._patience_s = patience_s
         self._at_once = at_once
 
-    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         # A bound for each call: nobody waits for those that are tried again beside it.
         turns = asyncio.Semaphore(self._at_once)
         told = await asyncio.gather(*(self._tell(some, turns) for some in _by_stream(records).values()))
         return {failure.record.stream: failure for failure in told if failure is not None}
 
-    async def _tell(self, records: Sequence[Recorded], turns: asyncio.Semaphore) -> Failure | None:
+    async def _tell(self, records: Sequence[Recorded], turns: asyncio.Semaphore) -> FailedEvent | None:
         async with turns:
             for record in records:
                 try:
@@ -254,5 +256,5 @@ class _Told(Output):
                         async with asyncio.timeout(self._patience_s):
                             await _called(function(self.telling, *arguments))
                 except Exception as error:  # noqa: BLE001 - whatever telling raises
-                    return Failure(record, error)
+                    return FailedEvent(record, error)
         return None

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
-from actorkit.projection.events import Handler, handlers_of
+from actorkit.projection.events import EventHandler, handlers_of
 
 __all__ = ["AtLeastOnce", "Projection"]
 
@@ -41,7 +41,7 @@ class Projection:
     projection_name: ClassVar[str]
     projection_version: ClassVar[int]
     entities: ClassVar[Sequence[type[Any]]]
-    handlers: ClassVar[dict[type[Event], Handler]]
+    handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
     """By the name under which they are shown."""
 
@@ -89,7 +89,7 @@ class AtLeastOnce:
 
     projection_name: ClassVar[str]
     entities: ClassVar[Sequence[type[Any]]]
-    handlers: ClassVar[dict[type[Event], Handler]]
+    handlers: ClassVar[dict[type[Event], EventHandler]]
     everything: ClassVar[bool]
 
     def __init_subclass__(

@@ -16,20 +16,20 @@ from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.projection.filler import Filler, ProjectionSettings, Source
+from actorkit.projection.filler import EventSource, Filler, ProjectionSettings
 from actorkit.projection.kept import OWN, engine_of
 from actorkit.projection.outputs import Output, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.table import Table
 from actorkit.sharding.region import Region
 
-__all__ = ["Node", "Projections"]
+__all__ = ["ProjectionHost", "Projections"]
 
 _STARTS: Final = 5
 """Attempts to create tables."""
 
 
-class Node(Protocol):
+class ProjectionHost(Protocol):
     """The parts of an ``ActorSystem`` that projections need."""
 
     store: Store
@@ -50,7 +50,7 @@ class Projections:
 
     def __init__(
         self,
-        events: Node | str,
+        events: ProjectionHost | str,
         url: str,
         projections: Sequence[type[Table] | Projection | AtLeastOnce],
         *,
@@ -60,7 +60,7 @@ class Projections:
         events that no entity has."""
         self.engine = engine_of(url)
         """For queries: ``async with projections.engine.connect() as db``."""
-        source: Source = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
+        source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
         self._store = source.store if isinstance(events, str) else None
         """Open for this alone."""
         dialect, at_once, patience_s = self.engine.dialect.name, settings.tell_at_once, settings.tell_timeout_s
@@ -154,7 +154,7 @@ class Projections:
 class _OfNode:
     """The events of a node's own shards."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ProjectionHost) -> None:
         self._node = node
 
     @property

@@ -15,7 +15,7 @@ from msgspec import field
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
-from actorkit.projection.events import Handler, handlers_of
+from actorkit.projection.events import EventHandler, handlers_of
 
 __all__ = ["Table", "key"]
 
@@ -119,4 +119,4 @@ class Table(msgspec.Struct, metaclass=TableMeta):
     key_name: ClassVar[str]
     version_name: ClassVar[str | None]
     """Set: there is a row for each version."""
-    handlers: ClassVar[dict[type[Event], Handler]]
+    handlers: ClassVar[dict[type[Event], EventHandler]]

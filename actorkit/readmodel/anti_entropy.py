@@ -21,10 +21,10 @@ from actorkit.errors import UpdateRefused
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.documents import NOTHING, Update, Version
-from actorkit.readmodel.messages import Ask, Digest, Message, Updates, Want
+from actorkit.readmodel.messages import Digest, DigestRequest, Message, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 
-__all__ = ["AntiEntropy", "Changed", "Effect", "Refused", "Send"]
+__all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
 
 _DIGEST_SHARDS: Final = 8_192
 """A message about more shards travels in parts: it must fit into a message."""
@@ -53,17 +53,17 @@ class Changed(msgspec.Struct, frozen=True):
     values: Mapping[str, bytes]
 
 
-class Refused(msgspec.Struct, frozen=True):
+class Discarded(msgspec.Struct, frozen=True):
     """A peer has sent what was thrown away."""
 
     address: str
     why: str
 
 
-Effect: TypeAlias = Send | Changed | Refused
+Effect: TypeAlias = Send | Changed | Discarded
 
 
-class _Peer:
+class _PeerProgress:
     """Knowledge of another node, and what is on its way there and here."""
 
     __slots__ = ("arrived", "asked_s", "begin", "has_answered", "leaving", "number", "pending", "sent_s")
@@ -102,7 +102,7 @@ class AntiEntropy:
         self._settings = settings
         self._rng = rng
         self._counters = counters
-        self._peers: dict[str, _Peer] = {}
+        self._peers: dict[str, _PeerProgress] = {}
         self._numbers = 0
         self._news: set[int] = set()
         """Shards whose documents this node has changed since the last flush."""
@@ -128,13 +128,13 @@ class AntiEntropy:
             self.lost_contact(address)
             del self._peers[address]
         new = sorted(wanted - self._peers.keys())
-        self._peers.update((address, _Peer()) for address in new)
+        self._peers.update((address, _PeerProgress()) for address in new)
         return [self._ask(address, now_s) for address in new]
 
     def lost_contact(self, address: str) -> None:
         """Forgets what is known of a peer: what was on its way there may not have arrived."""
         if address in self._peers:
-            self._peers[address] = _Peer()
+            self._peers[address] = _PeerProgress()
             self._wanted = {shard: asked for shard, asked in self._wanted.items() if asked[0] != address}
 
     def connected(self, address: str, now_s: float) -> list[Effect]:
@@ -158,7 +158,7 @@ class AntiEntropy:
     def _ask(self, address: str, now_s: float) -> Effect:
         self._peers[address].asked_s = now_s
         self._counters.rounds += 1
-        return Send(address, Ask(self._generation(), now_s))
+        return Send(address, DigestRequest(self._generation(), now_s))
 
     # --------------------------------------------------------------------------------------------------------- sending
 
@@ -176,7 +176,7 @@ class AntiEntropy:
         self._news.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
-    def _send_to(self, address: str, peer: _Peer, now_s: float) -> list[Effect]:
+    def _send_to(self, address: str, peer: _PeerProgress, now_s: float) -> list[Effect]:
         """The next piece of what it lacks, if it has heard the last one."""
         if peer.number:
             return []
@@ -192,7 +192,7 @@ class AntiEntropy:
         piece, more = peer.leaving[peer.begin : end], end < len(peer.leaving)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
-    def _missing(self, peer: _Peer, size_max: int) -> bytes:
+    def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
         """As many updates as fit, or a single one that is larger."""
         updates: list[Update] = []
         size = 0
@@ -221,7 +221,7 @@ class AntiEntropy:
             return []
         if message.generation != self._generation():
             return [self._refused(address, "the store has gone back since one of us has opened it")]
-        if isinstance(message, Ask):
+        if isinstance(message, DigestRequest):
             answers = self._answer(address, message, now_s)
             # Perhaps it has just heard of this node, and did not listen to what it was sent before.
             return answers if peer.has_answered else [*answers, *self.connected(address, now_s)]
@@ -234,7 +234,7 @@ class AntiEntropy:
         peer.pending.update(message.known)
         return self._send_to(address, peer, now_s)
 
-    def _answer(self, address: str, question: Ask, now_s: float) -> list[Effect]:
+    def _answer(self, address: str, question: DigestRequest, now_s: float) -> list[Effect]:
         shards = self._catalog.shards
         effects: list[Effect] = []
         for first in range(0, shards, _DIGEST_SHARDS):
@@ -243,7 +243,7 @@ class AntiEntropy:
             effects.append(Send(address, Digest(self._generation(), question.asked_s, states, end < shards)))
         return effects
 
-    def _take_digest(self, address: str, peer: _Peer, digest: Digest, now_s: float) -> list[Effect]:
+    def _take_digest(self, address: str, peer: _PeerProgress, digest: Digest, now_s: float) -> list[Effect]:
         # What is missing here is most likely on its way from its writer, but not from before there was a connection.
         patience_s = _ON_ITS_WAY_S if peer.has_answered else 0.0
         # All that was committed before the question was on its way to the answer.
@@ -265,7 +265,7 @@ class AntiEntropy:
                 known[shard] = self._catalog.version(shard)
         return known
 
-    def _take_updates(self, address: str, peer: _Peer, message: Updates, now_s: float) -> list[Effect]:
+    def _take_updates(self, address: str, peer: _PeerProgress, message: Updates, now_s: float) -> list[Effect]:
         if message.begin == 0:
             peer.arrived.clear()
         if message.begin != len(peer.arrived):
@@ -301,6 +301,6 @@ class AntiEntropy:
             effects.append(Changed(values))
         return True
 
-    def _refused(self, address: str, why: str) -> Refused:
+    def _refused(self, address: str, why: str) -> Discarded:
         self._counters.updates_refused += 1
-        return Refused(address, why)
+        return Discarded(address, why)

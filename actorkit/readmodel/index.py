@@ -78,7 +78,7 @@ class _KeysInRange:
         return sorted([key for _, key in self._pairs[self._first : self._last]])
 
 
-class _Index(Protocol):
+class _FieldIndex(Protocol):
     def put(self, key: str, before: Any, after: Any) -> None:
         """The entry's value was ``before`` and is ``after`` now; ``None``: there was or is no entry."""
         ...
@@ -286,8 +286,8 @@ class Indexes(Generic[V]):
         values = {field.name: _ByValue(field) for field in declared.fields if not field.ordered}
         ranges = {field.name: _ByRange(field) for field in declared.fields if field.ordered}
         self._ranges = ranges
-        self._by_field: Mapping[str, _Index] = {**values, **ranges}
-        self._indexes: tuple[_Index, ...] = (*values.values(), *ranges.values())
+        self._by_field: Mapping[str, _FieldIndex] = {**values, **ranges}
+        self._indexes: tuple[_FieldIndex, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
 
@@ -371,7 +371,7 @@ class Indexes(Generic[V]):
                 found[key] = entry
         return Found(found, False)
 
-    def _index(self, field: str) -> _Index:
+    def _index(self, field: str) -> _FieldIndex:
         index = self._by_field.get(field)
         if index is None:
             known = ", ".join(self._by_field) or "none"

@@ -11,10 +11,10 @@ import msgspec
 
 from actorkit.readmodel.documents import Version
 
-__all__ = ["Ask", "Digest", "DocumentVersion", "Message", "Updates", "Want"]
+__all__ = ["Digest", "DigestRequest", "DocumentVersion", "Message", "Updates", "Want"]
 
 
-class Ask(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
+class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
     """The receiver is to say what it has."""
 
     generation: int
@@ -70,4 +70,4 @@ class Want(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-want"):
     """By shard, how much the sender has of what it wants."""
 
 
-Message: TypeAlias = Ask | Digest | Updates | Want
+Message: TypeAlias = DigestRequest | Digest | Updates | Want

@@ -21,7 +21,7 @@ from actorkit.persistence.published import Published, Shown
 from actorkit.readmodel.catching_up import CatchingUp
 from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.journal_reader import JournalReader
-from actorkit.readmodel.replicator import Messenger, Ownership, Replicator
+from actorkit.readmodel.replicator import Messenger, OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
 from actorkit.readmodel.tables import Tables
@@ -82,7 +82,7 @@ class ReadModel:
         self._types[entity_type.name] = entity_type
         self._tables.add(entity_type)
 
-    def replicate(self, messenger: Messenger, ownership: Ownership) -> None:
+    def replicate(self, messenger: Messenger, ownership: OwnedShards) -> None:
         """From now on what others publish comes from them; all types have been added."""
         self.replicator = Replicator(
             messenger,

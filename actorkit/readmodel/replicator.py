@@ -19,10 +19,10 @@ from actorkit.readmodel import background
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.counters import ReadModelCounters
-from actorkit.readmodel.messages import Ask, Digest, Updates, Want
+from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 
-__all__ = ["Messenger", "Ownership", "Replicator"]
+__all__ = ["Messenger", "OwnedShards", "Replicator"]
 
 M = TypeVar("M", bound=msgspec.Struct)
 
@@ -48,7 +48,7 @@ class Messenger(Protocol):
     def send(self, address: str, message: msgspec.Struct) -> bool: ...
 
 
-class Ownership(Protocol):
+class OwnedShards(Protocol):
     """The facts about this node's shards that replication needs."""
 
     def owned_since(self, shard: int) -> int:
@@ -66,7 +66,7 @@ class Replicator:
     def __init__(
         self,
         messenger: Messenger,
-        ownership: Ownership,
+        ownership: OwnedShards,
         *,
         store: Store,
         clock: Clock,
@@ -100,7 +100,7 @@ class Replicator:
         """When it was computed, and what it was."""
         self._say_again_s = float("-inf")
         self._tasks: list[asyncio.Task[None]] = []
-        for message_type in (Ask, Digest, Updates, Want):
+        for message_type in (DigestRequest, Digest, Updates, Want):
             messenger.register(message_type, self._take)
 
     def start(self) -> None:

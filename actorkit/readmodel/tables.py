@@ -16,10 +16,10 @@ from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.stamp import STAMP_BYTES, stamp_in, view_version_of
 
-__all__ = ["Table", "Tables"]
+__all__ = ["Tables", "ViewTable"]
 
 
-class Table(NamedTuple):
+class ViewTable(NamedTuple):
     """The values that one method publishes, of all entities of its type."""
 
     published: Published[Any, Any]
@@ -33,14 +33,14 @@ class Tables:
 
     def __init__(self, counters: ReadModelCounters) -> None:
         self._counters = counters
-        self._by_prefix: dict[str, Table] = {}
+        self._by_prefix: dict[str, ViewTable] = {}
 
     def add(self, entity_type: EntityType) -> None:
         """Keeps what the type publishes from now on."""
         for name, view in entity_type.published.items():
             prefix = f"{entity_type.name}/{name}/"
             values: LwwMap[Any] = LwwMap(view_version=view.version, indexed=view.indexed)
-            self._by_prefix.setdefault(prefix, Table(view, values, prefix))
+            self._by_prefix.setdefault(prefix, ViewTable(view, values, prefix))
 
     @property
     def views(self) -> int:
@@ -48,7 +48,7 @@ class Tables:
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 
-    def get(self, type: str, view: str) -> Table | None:
+    def get(self, type: str, view: str) -> ViewTable | None:
         """The table of a published method, if it was added."""
         return self._by_prefix.get(f"{type}/{view}/")
 
@@ -60,7 +60,7 @@ class Tables:
             if table is not None:
                 self._show(table, key[view_end:], stamp_in(data), data[STAMP_BYTES:])
 
-    def _show(self, table: Table, id: str, stamp: int, payload: bytes) -> None:
+    def _show(self, table: ViewTable, id: str, stamp: int, payload: bytes) -> None:
         shown: Any = None
         if payload:
             try:

@@ -15,10 +15,10 @@ import msgspec
 
 from actorkit.ids import NodeId
 
-__all__ = ["Existing", "Incoming", "admits"]
+__all__ = ["Applicant", "Existing", "admits"]
 
 
-class Incoming(msgspec.Struct, frozen=True):
+class Applicant(msgspec.Struct, frozen=True):
     """A peer that has proved itself and wants to be connected."""
 
     node: NodeId
@@ -35,7 +35,7 @@ class Existing(msgspec.Struct, frozen=True):
     """The peer's attempt that made it. None: we made it."""
 
 
-def admits(local: NodeId, incoming: Incoming, existing: Existing | None, *, greeting: bool) -> bool:
+def admits(local: NodeId, incoming: Applicant, existing: Existing | None, *, greeting: bool) -> bool:
     """True if the incoming connection becomes the one there is.
 
     ``greeting``: a handshake that we have begun with that address is under way.

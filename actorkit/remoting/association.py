@@ -21,7 +21,7 @@ import msgspec
 
 from actorkit.errors import FrameError, WireError
 from actorkit.ids import NodeId
-from actorkit.remoting.arbitration import Incoming
+from actorkit.remoting.arbitration import Applicant
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import (
     Accepted,
@@ -29,8 +29,8 @@ from actorkit.remoting.handshake import (
     Hello,
     Local,
     Proof,
-    Reason,
     Refusal,
+    RefusalReason,
     Secrets,
     common_version,
     decode,
@@ -71,12 +71,12 @@ class Association:
         self.why = ""
         """Once it has ended: why."""
         self.reason = ""
-        """The other end's reason, where it has refused; one of ``Reason``."""
+        """The other end's reason, where it has refused; one of ``RefusalReason``."""
         self.says_why = False
         """It has ended with a frame that tells the other end so."""
         self.peer: Peer | None = None
         """Who is there; not to be believed before the state is ``JUDGING`` or ``OPEN``."""
-        self.incoming: Incoming | None = None
+        self.incoming: Applicant | None = None
         """Where the other end began: what arbitration goes by."""
         self.session = b""
         self.outgoing: list[bytes] = []
@@ -199,12 +199,12 @@ class Association:
         node = NodeId(hello.name, hello.incarnation)
         version = common_version(local.versions, (hello.oldest, hello.newest))
         if node == local.node:
-            self.refuse(Reason.ITSELF, "this is the same node")
+            self.refuse(RefusalReason.ITSELF, "this is the same node")
         elif version is None:
             oldest, newest = local.versions
-            self.refuse(Reason.VERSION, f"this node speaks protocol versions {oldest} to {newest}")
+            self.refuse(RefusalReason.VERSION, f"this node speaks protocol versions {oldest} to {newest}")
         elif hello.authenticated != bool(local.secret):
-            self.refuse(Reason.SECRET, _one_has_no_secret(ours=hello.authenticated))
+            self.refuse(RefusalReason.SECRET, _one_has_no_secret(ours=hello.authenticated))
         else:
             challenge = Challenge(
                 version=version,
@@ -217,7 +217,7 @@ class Association:
             said = encode(challenge)
             self._secrets = Secrets(local.secret, bytes(body), said)
             self.peer = Peer(node, hello.address, version)
-            self.incoming = Incoming(node, hello.attempt, hello.last_session)
+            self.incoming = Applicant(node, hello.attempt, hello.last_session)
             self.state = AssociationState.CHALLENGING
             self._say(FrameKind.CHALLENGE, said)
         return ()
@@ -227,7 +227,7 @@ class Association:
         if self._secrets.proves("initiator", decode(Proof, body).proof):
             self.state = AssociationState.JUDGING
         else:
-            self.refuse(Reason.SECRET, "the proof does not fit this cluster's secret")
+            self.refuse(RefusalReason.SECRET, "the proof does not fit this cluster's secret")
         return ()
 
     def accept(self) -> None:

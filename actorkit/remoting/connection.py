@@ -13,10 +13,10 @@ from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.counters import RemotingCounters
 from actorkit.remoting.transport import Link
 
-__all__ = ["Connection", "Owner"]
+__all__ = ["Connection", "ConnectionOwner"]
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """Whom a connection belongs to."""
 
     def met(self, connection: Connection) -> None:
@@ -57,7 +57,13 @@ class Connection:
     )
 
     def __init__(
-        self, link: Link, association: Association, owner: Owner, counters: RemotingCounters, *, stalled_max_s: float
+        self,
+        link: Link,
+        association: Association,
+        owner: ConnectionOwner,
+        counters: RemotingCounters,
+        *,
+        stalled_max_s: float,
     ) -> None:
         """``stalled_max_s`` is how long the other end may take nothing."""
         self.link = link

@@ -37,8 +37,8 @@ __all__ = [
     "Hello",
     "Local",
     "Proof",
-    "Reason",
     "Refusal",
+    "RefusalReason",
     "Secrets",
     "common_version",
     "decode",
@@ -99,7 +99,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
     proof: Digest
 
 
-class Reason:
+class RefusalReason:
     """Why a connection is refused, as a name that programs go by."""
 
     VERSION = "no-common-version"

@@ -22,7 +22,7 @@ from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.connection import Connection
 from actorkit.remoting.counters import RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
-from actorkit.remoting.handshake import NONCE_BYTES, Local, Reason
+from actorkit.remoting.handshake import NONCE_BYTES, Local, RefusalReason
 from actorkit.remoting.route import Route, RouteInput, RouteState
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Link, LinkHandler, Transport
@@ -70,7 +70,7 @@ class _Dial:
 
 
 class Peering:
-    """All connections of one node. Implements ``Acceptor`` and ``Owner``."""
+    """All connections of one node. Implements ``Acceptor`` and ``ConnectionOwner``."""
 
     def __init__(
         self,
@@ -361,10 +361,10 @@ class Peering:
         self._aliases.pop(peer.address, None)
         route = self._route(peer.address) if self._running and peer.address != self._local.address else None
         if route is None:
-            association.refuse(Reason.BUSY, f"there is no room for a peer at {peer.address}")
+            association.refuse(RefusalReason.BUSY, f"there is no room for a peer at {peer.address}")
             return
         if not self._upper.expects(peer.address):
-            association.refuse(Reason.UNEXPECTED, f"nobody is known here at {peer.address}")
+            association.refuse(RefusalReason.UNEXPECTED, f"nobody is known here at {peer.address}")
             return
         current = self.open.get(peer.address)
         existing = None
@@ -376,7 +376,7 @@ class Peering:
         greeting = dial is not None and dial.connection is not None
         # What others have greeted us with in its name, and not proved, has no effect.
         if not admits(self._local.node, incoming, existing, greeting=greeting):
-            association.refuse(Reason.DUPLICATE, "there is another connection between these two nodes")
+            association.refuse(RefusalReason.DUPLICATE, "there is another connection between these two nodes")
             return
         self._abandon(peer.address, "the peer's own connection came first")
         if current is not None:
@@ -428,7 +428,7 @@ class Peering:
         address = next((address for address, dial in self._dials.items() if dial.connection is connection), None)
         if address is not None:
             route, dial = self.routes[address], self._dials[address]
-            if association.reason in (Reason.DUPLICATE, Reason.UNEXPECTED):
+            if association.reason in (RefusalReason.DUPLICATE, RefusalReason.UNEXPECTED):
                 del self._dials[address]
                 route.step(RouteInput.YIELDED)
                 self._wait(route, self._settings.handshake_timeout_s, self._waited_in_vain)

@@ -1,6 +1,6 @@
 """Sharding over the nodes of a cluster (a shell): feeds routing and hand-offs with who is there, and what they say.
 
-The placement follows the members that are up; the store says who owns what. Implements ``Owner`` of the cluster.
+The placement follows the members that are up; the store says who owns what. Implements ``ShardOwner`` of the cluster.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ needs pytest-asyncio.
 
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
 from actorkit.testing.fakes import faked
-from actorkit.testing.given import Given, Outcome, given
+from actorkit.testing.given import Given, Then, given
 from actorkit.testing.golden import golden_events
 from actorkit.testing.killing import Deaths, killed_everywhere
 from actorkit.testing.probe import Probe
@@ -23,11 +23,11 @@ __all__ = [
     "ActorSystems",
     "Deaths",
     "Given",
-    "Outcome",
     "Probe",
     "SimulatedClient",
     "SimulatedCluster",
     "SimulatedClusters",
+    "Then",
     "faked",
     "given",
     "golden_events",

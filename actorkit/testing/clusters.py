@@ -25,7 +25,7 @@ from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import History as RunHistory
+from actorkit.workflow.history import RunHistory
 
 __all__ = ["SimulatedClient", "SimulatedCluster", "SimulatedClusters"]
 

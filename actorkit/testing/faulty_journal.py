@@ -4,8 +4,8 @@
 every append by what is in the batch; ``on_read`` and ``on_save_snapshot`` raise in front of reads and snapshots::
 
     journal = FaultyJournal(MemoryJournal())
-    journal.faults.extend([None, Fault.UNCERTAIN_STORED])    # the second append from now loses its answer
-    journal.on_append = lambda batch: Fault.UNAVAILABLE if any(a.shard == 3 for a in batch) else None
+    journal.faults.extend([None, BatchFault.UNCERTAIN_STORED])    # the second append from now loses its answer
+    journal.on_append = lambda batch: BatchFault.UNAVAILABLE if any(a.shard == 3 for a in batch) else None
 
 Faults of one append in a batch (one shard fenced, one payload refused) are a ``Spoil``; the rest of the batch goes on.
 """
@@ -41,10 +41,10 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 
-__all__ = ["Fault", "FaultyJournal", "Spoil"]
+__all__ = ["BatchFault", "FaultyJournal", "Spoil"]
 
 
-class Fault(enum.Enum):
+class BatchFault(enum.Enum):
     """The faults that may happen to a whole batch."""
 
     UNCERTAIN_LOST = enum.auto()
@@ -72,7 +72,7 @@ class Spoil:
         self.result = result
 
 
-AppendFault: TypeAlias = Fault | Spoil | JournalError | None
+AppendFault: TypeAlias = BatchFault | Spoil | JournalError | None
 
 
 class FaultyJournal:
@@ -122,20 +122,20 @@ class FaultyJournal:
         kept = iter(await self.inner.append([append for append in batch if not spoil.which(append)]))
         return [spoil.result if spoil.which(append) else next(kept) for append in batch]
 
-    async def _fault(self, batch: Sequence[Append], fault: Fault) -> list[AppendResult]:
+    async def _fault(self, batch: Sequence[Append], fault: BatchFault) -> list[AppendResult]:
         match fault:
-            case Fault.UNCERTAIN_LOST:
+            case BatchFault.UNCERTAIN_LOST:
                 raise AppendUncertain("injected: an I/O error, nothing is stored")
-            case Fault.UNCERTAIN_STORED:
+            case BatchFault.UNCERTAIN_STORED:
                 await self.inner.append(batch)
                 raise AppendUncertain("injected: a time-out, everything is stored")
-            case Fault.UNAVAILABLE:
+            case BatchFault.UNAVAILABLE:
                 raise JournalUnavailable("injected: the store cannot be reached")
-            case Fault.FAILED:
+            case BatchFault.FAILED:
                 self.failed = JournalFailed("injected: a sync failed")
                 raise self.failed
-            case Fault.HANG | Fault.HANG_LOST:
-                return await self._hang(batch, stored=fault is Fault.HANG)
+            case BatchFault.HANG | BatchFault.HANG_LOST:
+                return await self._hang(batch, stored=fault is BatchFault.HANG)
 
     async def _hang(self, batch: Sequence[Append], *, stored: bool) -> list[AppendResult]:
         """The batch goes on by itself, as a request does that has left: cancelling the caller does not recall it."""

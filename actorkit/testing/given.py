@@ -31,7 +31,7 @@ from actorkit.testing.outcomes import Expectations
 from actorkit.testing.rehearsal import Setting, rehearse
 from actorkit.testing.requests import call_of
 
-__all__ = ["START_US", "Given", "Outcome", "given"]
+__all__ = ["START_US", "Given", "Then", "given"]
 
 START_US = 1_767_225_600_000_000
 """The time when every test begins, unless it says otherwise: 2026-01-01, 00:00 UTC."""
@@ -83,7 +83,7 @@ class Given(Scenario, Generic[A, S, E]):
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
 
-    def when(self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Outcome[A, S, E, R]:
+    def when(self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Then[A, S, E, R]:
         """Runs one command or query, as in ``.when(lambda pool: pool.reserve(3))``.
 
         With an idempotency key: ``lambda pool: pool.reserve.options(idempotency_key="k")(3)``. Raises ``TypeError``
@@ -91,10 +91,10 @@ class Given(Scenario, Generic[A, S, E]):
         is changed by other means than events.
         """
         __tracebackhide__ = True
-        return Outcome(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
+        return Then(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
 
 
-class Outcome(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
+class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
     """The outcome of the call. Each expectation that does not hold raises ``AssertionError`` and says what was
     instead."""
 
@@ -105,18 +105,18 @@ class Outcome(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
         self.setting = self._did.after
         self._foreseen = False
 
-    def and_when(self, call: Callable[[A], Coroutine[Any, Any, T]]) -> Outcome[A, S, E, T]:
+    def and_when(self, call: Callable[[A], Coroutine[Any, Any, T]]) -> Then[A, S, E, T]:
         """One more call of the same entity, after this one's events. A refusal must have been expected before."""
         __tracebackhide__ = True
         self._must_be_foreseen()
-        return Outcome(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
+        return Then(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
 
-    def and_when_due(self, name: str) -> Outcome[A, S, E, Any]:
+    def and_when_due(self, name: str) -> Then[A, S, E, Any]:
         """The reminder of that name comes due: its command runs, at that time."""
         __tracebackhide__ = True
         self._must_be_foreseen()
         setting, reminder = self.setting.due(name)
-        return Outcome(setting, reminder.call, reminder.settles)
+        return Then(setting, reminder.call, reminder.settles)
 
 
 def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]:

@@ -76,7 +76,7 @@ class Acts:
         return Counter(name for name, _ in self.begun)
 
 
-class _Journal(MemoryJournal):
+class _ReportingJournal(MemoryJournal):
     """Stores one append after the other, and says so: another store may have any of them in one batch."""
 
     def __init__(self, stored: Callable[[Append], Awaitable[None]]) -> None:
@@ -103,7 +103,7 @@ class Lives:
         self.history: list[NewEvent] = []
         """The events of the run."""
         self.workflow: Workflow[Any, Any]
-        self.journal = _Journal(self._stored)
+        self.journal = _ReportingJournal(self._stored)
         self._story = story
         self._run = str(story.start.pid)
         self._dies_at = dies_at

@@ -32,8 +32,8 @@ from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.execution import Execution, Follower, Returned, Step, Unfit, Work
-from actorkit.workflow.history import Began, History, Told
-from actorkit.workflow.outcomes import CANCELLED, Outcome, decode_outcomes
+from actorkit.workflow.history import Began, RunHistory, Told
+from actorkit.workflow.outcomes import CANCELLED, StepOutcome, decode_outcomes
 from actorkit.workflow.run import Run, digest_of
 
 __all__ = ["replay_as_asked", "replayed_everywhere"]
@@ -41,7 +41,7 @@ __all__ = ["replay_as_asked", "replayed_everywhere"]
 _HASH_SEEDS: Final = (1, 2, 3)
 """Of the other processes. Two strings in a set stand in another order in one of them, most of the time."""
 _PROCESS_MAX_S: Final = 120.0
-_codec: Final = entity_type_of(History).codec
+_codec: Final = entity_type_of(RunHistory).codec
 
 
 class _Asked(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class _Place(msgspec.Struct, frozen=True):
         return {(each.key, each.digest) for each in self.asked} == {(each.key, each.digest) for each in other.asked}
 
 
-class _Task(msgspec.Struct, frozen=True):
+class _ReplayJob(msgspec.Struct, frozen=True):
     """What another process is to replay."""
 
     path: list[str]
@@ -185,10 +185,10 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
     return places
 
 
-def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began, list[Outcome]]]:
+def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began, list[StepOutcome]]]:
     """What the body was told, from each beginning on: ``run.again`` makes a new one."""
     began: Began | None = None
-    outcomes: list[Outcome] = []
+    outcomes: list[StepOutcome] = []
     for event in (_codec.decode(*event) for event in events):
         if isinstance(event, Told):
             outcomes += decode_outcomes(event.outcomes)
@@ -211,7 +211,7 @@ def _elsewhere(
     if "<locals>" in function.__qualname__:
         raise AssertionError(f"another process cannot find {function.__qualname__}: put it at the top of a module")
     code: CodeType = function.__code__
-    task = _Task(sys.path, function.__module__, code.co_filename, function.__qualname__, run, events)
+    task = _ReplayJob(sys.path, function.__module__, code.co_filename, function.__qualname__, run, events)
     command = [sys.executable, "-c", f"from {__name__} import replay_as_asked; replay_as_asked()"]
     processes = [
         subprocess.Popen(  # noqa: S603 - this Python, with the tests' own module
@@ -237,14 +237,14 @@ def _elsewhere(
 
 def replay_as_asked() -> None:
     """What the other process does: reads its task, and writes where the body comes to."""
-    task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=_Task)
+    task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=_ReplayJob)
     with redirect_stdout(sys.stderr):
         workflow = attrgetter(task.name)(_module(task))
         places = _replay(workflow, task.run, task.events)
     sys.stdout.buffer.write(msgspec.msgpack.encode(places))
 
 
-def _module(task: _Task) -> ModuleType:
+def _module(task: _ReplayJob) -> ModuleType:
     if task.module != "__main__":
         try:
             return importlib.import_module(task.module)

@@ -12,7 +12,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.encoding import check_size
 from actorkit.persistence.signatures import Signature
-from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, History
+from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run
 from actorkit.workflow.steps import visible_names
@@ -38,7 +38,7 @@ class Workflow(Generic[P, R]):
         self.version = version
         self.signature = Signature(function.__module__, function, visible_names(function))
         self.__doc__ = function.__doc__
-        self.runs: type[History] = type(function.__name__, (History,), {"workflow": self}, name=self.name)
+        self.runs: type[RunHistory] = type(function.__name__, (RunHistory,), {"workflow": self}, name=self.name)
         """The entities that its runs are."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:

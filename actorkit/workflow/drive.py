@@ -26,11 +26,11 @@ from actorkit.persistence.encoding import check_size
 from actorkit.sharding.shard import Shard
 from actorkit.tracing import Trace
 from actorkit.workflow.execution import (
+    BodyRefused,
     Ending,
     Execution,
     Failed,
     FunctionCall,
-    Refused,
     Replaced,
     Step,
     Unfit,
@@ -41,10 +41,10 @@ from actorkit.workflow.history import (
     Advance,
     Began,
     CancelledBefore,
-    History,
     Late,
+    PendingSignal,
     Phase,
-    Signal,
+    RunHistory,
     Situation,
     Told,
     chained,
@@ -52,7 +52,7 @@ from actorkit.workflow.history import (
 from actorkit.workflow.outcomes import (
     CANCELLED,
     TIME,
-    Outcome,
+    StepOutcome,
     decode_outcomes,
     encode_outcomes,
     refusal_as_stored,
@@ -87,8 +87,8 @@ _SHOWN_TRIES: Final = 3
 _NEVER: Final = 1 << 62
 _OWN_CODE: Final = __file__.removesuffix("workflow/drive.py")
 
-_handlers: Final = entity_type_of(History).handlers
-_codec: Final = entity_type_of(History).codec
+_handlers: Final = entity_type_of(RunHistory).handlers
+_codec: Final = entity_type_of(RunHistory).codec
 
 
 class Drive:
@@ -103,7 +103,7 @@ class Drive:
         self._workflow = workflow
         self._execution: Execution
         self._began_at = 0
-        self._unsaved: list[Outcome] = []
+        self._unsaved: list[StepOutcome] = []
         self._unsaved_bytes = 0
         self._heard: list[int] = []
         """Signals that the body was told, and the history was not."""
@@ -122,7 +122,7 @@ class Drive:
         """Steps that rest on what is not stored yet."""
         self._under_way = 0
         """Steps that have begun."""
-        self._signals: list[Signal] = []
+        self._signals: list[PendingSignal] = []
         self._has_signals = False
         """There may be more of them than are known here."""
         self._asks = False
@@ -224,16 +224,16 @@ class Drive:
         if first is None and self._hears_after < 0:
             # It would decide before it can be told anything: so its body never runs.
             cancel = next(signal for signal in situation.signals if not signal.name)
-            first = Outcome(CANCELLED, 0, b"", began.now_us)
+            first = StepOutcome(CANCELLED, 0, b"", began.now_us)
             self._add(first)
             self._hear(cancel)
-        is_cancelled = isinstance(first, Outcome) and first.name == CANCELLED and not first.number
+        is_cancelled = isinstance(first, StepOutcome) and first.name == CANCELLED and not first.number
         self._run(began, cancelled=is_cancelled)
         execution = self._execution
-        if isinstance(first, Outcome) and not is_cancelled:
+        if isinstance(first, StepOutcome) and not is_cancelled:
             execution.tell(first)
         async for outcome in told:
-            assert isinstance(outcome, Outcome)
+            assert isinstance(outcome, StepOutcome)
             if execution.ending is not None:
                 raise Unfit(f"the code has ended, and the journal has an outcome of {outcome.name}")
             execution.tell(outcome)
@@ -250,7 +250,7 @@ class Drive:
         if self._has_signals and not self._leaving:
             self._ask_signals()
 
-    async def _read(self, situation: Situation) -> AsyncIterator[Began | Outcome]:
+    async def _read(self, situation: Situation) -> AsyncIterator[Began | StepOutcome]:
         """The beginning of the history, and all outcomes since."""
         after, data = situation.began_at - 1, b""
         while after < situation.version:
@@ -332,7 +332,7 @@ class Drive:
         else:
             self._rest()
 
-    def _next_signal(self) -> Outcome | None:
+    def _next_signal(self) -> StepOutcome | None:
         """The next signal that the body waits for."""
         execution = self._execution
         if self._signals and self._is_catching_up:
@@ -359,11 +359,11 @@ class Drive:
             self._hear(signal)
             now_us = self._runner.clock.wall_us()
             if step is None:
-                return Outcome(CANCELLED, 1, b"", now_us)
-            return Outcome(step.name, step.number, step.digest, now_us, signal.value)
+                return StepOutcome(CANCELLED, 1, b"", now_us)
+            return StepOutcome(step.name, step.number, step.digest, now_us, signal.value)
         return None
 
-    def _hear(self, signal: Signal) -> None:
+    def _hear(self, signal: PendingSignal) -> None:
         self._heard.append(signal.number)
         self._known.add(signal.number)
 
@@ -380,14 +380,14 @@ class Drive:
         (step,) = execution.open.values()
         return step.is_command and execution.loop.next_timer_us is None
 
-    def _tell(self, outcome: Outcome) -> None:
+    def _tell(self, outcome: StepOutcome) -> None:
         self._add(outcome)
         try:
             self._execution.tell(outcome)
         except Unfit as unfit:
             self._execution.ending = Failed(unfit)
 
-    def _add(self, outcome: Outcome) -> None:
+    def _add(self, outcome: StepOutcome) -> None:
         self._unsaved.append(outcome)
         self._unsaved_bytes += len(outcome.reply)
 
@@ -418,7 +418,7 @@ class Drive:
         self._timer = None
         now_us, next_us = self._runner.clock.wall_us(), self._execution.loop.next_timer_us
         if next_us is not None and next_us <= now_us:
-            self._tell(Outcome(TIME, 0, b"", now_us))
+            self._tell(StepOutcome(TIME, 0, b"", now_us))
         self._go_on()
 
     # -------------------------------------------------------------------------------------------------------- the steps
@@ -486,7 +486,7 @@ class Drive:
     def _ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
         self._under_way -= 1
         now_us = self._runner.clock.wall_us()
-        self._tell(Outcome(step.name, step.number, step.digest, now_us, reply, refusal))
+        self._tell(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
         self._go_on()
 
     def _try_again(self, step: Step[Any], tries: int, error: BaseException | None, again: Callable[[], None]) -> None:
@@ -625,7 +625,7 @@ class Drive:
             return
         self._leaving = True
         try:
-            if isinstance(ending, Refused):
+            if isinstance(ending, BodyRefused):
                 why = "" if not_undone else str(ending.refusal)[:_TEXT_MAX_CHARS]
                 self._save(refusal=refusal_as_stored(ending.refusal), why=why, not_undone=not_undone)
             elif isinstance(ending, Replaced):

@@ -19,12 +19,12 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.messenger import Messenger, Sender
 from actorkit.sharding.region import Region
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import History
+from actorkit.workflow.history import RunHistory
 from actorkit.workflow.listening import Listening
 
 __all__ = ["Ends"]
 
-_ENDING: Final = entity_type_of(History).handlers["ending"]
+_ENDING: Final = entity_type_of(RunHistory).handlers["ending"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000

@@ -30,15 +30,15 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.body_loop import BodyLoop, body_loop
-from actorkit.workflow.outcomes import CANCELLED, TIME, Outcome, stored_refusal
+from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, stored_refusal
 
 __all__ = [
+    "BodyRefused",
     "Ending",
     "Execution",
     "Failed",
     "Follower",
     "FunctionCall",
-    "Refused",
     "Replaced",
     "Returned",
     "Step",
@@ -129,7 +129,7 @@ class Step(Generic[T]):
         """So many outcomes have to be stored before the step begins."""
         self.committed = False
         """It begins only if it is stored that there is no way back."""
-        self.outcome: Outcome | None = None
+        self.outcome: StepOutcome | None = None
         self.value: T | None = None
         self.settled: asyncio.Future[None] | None = None
         """For whoever waits for an outcome that the body does not wait for."""
@@ -158,14 +158,14 @@ class Step(Generic[T]):
             and not isinstance(stored_refusal(outcome.refusal), StepFailed)
         )
 
-    def is_repeatable(self, outcome: Outcome) -> bool:
+    def is_repeatable(self, outcome: StepOutcome) -> bool:
         """True if the outcome comes again as it was, however often the step is begun again."""
         if not self.is_command:
             return False
         return not outcome.refusal or stored_refusal(outcome.refusal).remembered
 
 
-class _Undo:
+class _Compensation:
     """The call to make if a step has happened and its result comes to nothing."""
 
     __slots__ = ("_by", "_call", "step", "taken")
@@ -178,7 +178,7 @@ class _Undo:
         self.taken = False
         """The body has its result."""
 
-    def call(self, outcome: Outcome, result: Any) -> Coroutine[Any, Any, object]:
+    def call(self, outcome: StepOutcome, result: Any) -> Coroutine[Any, Any, object]:
         """Returns the undo. Raises ``StepFailed`` where that needs the step's result, and it may have one."""
         if self._call is not None:
             return self._call
@@ -198,7 +198,7 @@ class Returned(msgspec.Struct, frozen=True):
     value: Any
 
 
-class Refused(msgspec.Struct, frozen=True):
+class BodyRefused(msgspec.Struct, frozen=True):
     """It has refused, was cancelled or has run out of time; what it had done is undone."""
 
     refusal: Rejected
@@ -216,7 +216,7 @@ class Replaced(msgspec.Struct, frozen=True):
     again: Any
 
 
-Ending: TypeAlias = Returned | Refused | Failed | Replaced
+Ending: TypeAlias = Returned | BodyRefused | Failed | Replaced
 
 
 class Again(BaseException):
@@ -257,8 +257,8 @@ class Execution(Follower):
         """Called with each."""
         self._asked: list[Step[Any]] = []
         self._counts: dict[str, int] = {}
-        self._undos: list[_Undo] = []
-        self._claim: _Undo | None = None
+        self._undos: list[_Compensation] = []
+        self._claim: _Compensation | None = None
         """Whose step begins next."""
         self._main: asyncio.Task[Any]
         self._closed = False
@@ -274,7 +274,7 @@ class Execution(Follower):
             self._main.cancel()
         self._turn()
 
-    def tell(self, outcome: Outcome) -> None:
+    def tell(self, outcome: StepOutcome) -> None:
         """Tells the body one thing, and runs it until it waits. Raises ``Unfit`` where it does not wait for that."""
         loop = self.loop
         self.told += 1
@@ -316,7 +316,7 @@ class Execution(Follower):
         """True if something else could have been told in place of the newest outcome."""
         return bool(self.open) or self.loop.next_timer_us is not None
 
-    def _settle(self, step: Step[Any], outcome: Outcome) -> None:
+    def _settle(self, step: Step[Any], outcome: StepOutcome) -> None:
         step.outcome = outcome
         future = step.future
         if outcome.refusal:
@@ -332,7 +332,7 @@ class Execution(Follower):
         if step.settled is not None:
             step.settled.set_result(None)
 
-    def _unfit(self, outcome: Outcome, step: Step[Any] | None) -> str:
+    def _unfit(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
         if step is not None:
             return f"{step.key} is asked with other arguments than the first time"
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
@@ -393,7 +393,7 @@ class Execution(Follower):
         if self.committed:
             call.close()
             raise RuntimeError("after commit() there is no way back: await the step without an undo")
-        entry = self._claim = _Undo(undo)
+        entry = self._claim = _Compensation(undo)
         self._undos.append(entry)
         result = await call
         entry.taken = True
@@ -427,8 +427,8 @@ class Execution(Follower):
             self.ending = Failed(RuntimeError(f"it was refused after commit(), when there was no way back: {refusal}"))
             return
         else:
-            ending = Refused(refusal)
-        undo_all = isinstance(ending, Refused)
+            ending = BodyRefused(refusal)
+        undo_all = isinstance(ending, BodyRefused)
         if self.loop.tasks or (undo_all and self._undos) or not all(undo.taken for undo in self._undos):
             unwinding = self.loop.create_task(self._unwind(undo_all=undo_all))
             unwinding.add_done_callback(lambda task: self._unwound(task, ending))

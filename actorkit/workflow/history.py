@@ -30,12 +30,12 @@ __all__ = [
     "Beginning",
     "CancelledBefore",
     "Ended",
-    "History",
     "Late",
+    "PendingSignal",
     "Phase",
-    "Signal",
+    "RunHistory",
+    "RunStatus",
     "Situation",
-    "Status",
     "Told",
     "chained",
 ]
@@ -80,7 +80,7 @@ class Beginning(msgspec.Struct, frozen=True):
     digest: bytes
 
 
-class Signal(msgspec.Struct, frozen=True):
+class PendingSignal(msgspec.Struct, frozen=True):
     """A signal that the body has not heard."""
 
     number: int
@@ -133,11 +133,11 @@ class Situation(msgspec.Struct, frozen=True):
     waits: tuple[tuple[str, bytes], ...]
     published: int
     said: int
-    signals: tuple[Signal, ...]
+    signals: tuple[PendingSignal, ...]
     is_over: bool
 
 
-class Status(msgspec.Struct, frozen=True):
+class RunStatus(msgspec.Struct, frozen=True):
     """How far a run is."""
 
     phase: str
@@ -202,7 +202,7 @@ class Waits(Event):
     """It does nothing else."""
 
 
-class Published(Event):
+class PartsPublished(Event, name="Published"):
     """It has said something, before it has ended."""
 
     first: int
@@ -212,7 +212,7 @@ class Published(Event):
     """So many of them by its body, which says them again when it is run again."""
 
 
-class Held(Event):
+class RunHeld(Event, name="Held"):
     """It cannot go on with this code."""
 
     why: str
@@ -241,7 +241,7 @@ class RunState(State):
     chain: bytes = b""
     committed: bool = False
     signalled: int = 0
-    signals: list[Signal] = field(default_factory=list[Signal])
+    signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     waits: tuple[tuple[str, bytes], ...] = ()
     not_undone: int = 0
     published: int = 0
@@ -277,7 +277,7 @@ class RunState(State):
     def signal(self, event: Signalled) -> None:
         self.phase = Phase.RUNNING
         self.signalled += 1
-        self.signals.append(Signal(self.signalled, event.name, event.value, event.about))
+        self.signals.append(PendingSignal(self.signalled, event.name, event.value, event.about))
 
     @applies(Heard)
     def hear(self, event: Heard) -> None:
@@ -288,13 +288,13 @@ class RunState(State):
         self.waits = event.signals
         self.phase = Phase.WAITING if event.rests else Phase.RUNNING
 
-    @applies(Published)
-    def publish(self, event: Published) -> None:
+    @applies(PartsPublished)
+    def publish(self, event: PartsPublished) -> None:
         self.published += len(event.parts)
         self.said += event.said
 
-    @applies(Held)
-    def hold(self, event: Held) -> None:
+    @applies(RunHeld)
+    def hold(self, event: RunHeld) -> None:
         self.phase, self.why = Phase.HELD, event.why
 
     @applies(NotUndone)
@@ -317,10 +317,20 @@ class RunState(State):
         return self.phase in (Phase.DONE, Phase.REFUSED, Phase.STUCK)
 
 
-class History(
+class RunHistory(
     PersistentActor[
         RunState,
-        Began | Told | Committed | Superseded | Signalled | Heard | Waits | Published | Held | NotUndone | Ended,
+        Began
+        | Told
+        | Committed
+        | Superseded
+        | Signalled
+        | Heard
+        | Waits
+        | PartsPublished
+        | RunHeld
+        | NotUndone
+        | Ended,
     ]
 ):
     """One run. Each workflow has a subclass of its own, named as the workflow is."""
@@ -381,12 +391,12 @@ class History(
             self.context.note = RunNote(Phase.RUNNING, active=True)
 
     @query
-    def status(self) -> Status:
+    def status(self) -> RunStatus:
         state = self.state
         why = state.why
         if state.phase == Phase.HELD and not all(signal.name for signal in state.signals):
             why += "; it was cancelled, and hears of that once its code lets it go on"
-        return Status(state.phase, why, {name: about.hex() for name, about in state.waits})
+        return RunStatus(state.phase, why, {name: about.hex() for name, about in state.waits})
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
@@ -435,7 +445,7 @@ class History(
             self.emit(Heard(number))
         if to.parts:
             for n, parts in enumerate(_in_pieces(to.parts)):
-                self.emit(Published(state.published, parts, 0 if n else to.said))
+                self.emit(PartsPublished(state.published, parts, 0 if n else to.said))
         if to.waits != state.waits or to.phase == Phase.WAITING:
             self.emit(Waits(to.waits, to.phase == Phase.WAITING))
         if to.again is not None:
@@ -443,7 +453,7 @@ class History(
             self._begin(msgspec.structs.replace(to.again, digest=state.digest))
             return True
         if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, to.why):
-            self.emit(Held(to.why))
+            self.emit(RunHeld(to.why))
         for step, why in to.not_undone:
             self.emit(NotUndone(step, why))
         phase = to.phase
@@ -463,7 +473,7 @@ class History(
         )
         return phase != to.phase and phase == Phase.RUNNING
 
-    def _is_awaited(self, signal: Signal) -> bool:
+    def _is_awaited(self, signal: PendingSignal) -> bool:
         return not signal.name or any(
             name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
         )

@@ -19,7 +19,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.messenger import Messenger, Sender
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import History, Published, Situation
+from actorkit.workflow.history import PartsPublished, RunHistory, Situation
 from actorkit.workflow.parts import Part, Tail, decode_part
 
 __all__ = ["Listening"]
@@ -31,8 +31,8 @@ _WAIT_S: Final = 10.0
 _AGAIN_S: Final = 0.1
 _PAGE_EVENTS: Final = 1_000
 
-_handlers: Final = entity_type_of(History).handlers
-_codec: Final = entity_type_of(History).codec
+_handlers: Final = entity_type_of(RunHistory).handlers
+_codec: Final = entity_type_of(RunHistory).codec
 
 
 class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -54,7 +54,7 @@ class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run
     ended: bool = False
 
 
-class Source(Protocol):
+class ActiveRuns(Protocol):
     """The runs that are under way here."""
 
     def tail(self, stream: str) -> Tail | None:
@@ -74,7 +74,7 @@ class Listening:
         self._messenger = messenger
         self._owner = owner
         self._loop = asyncio.get_running_loop()
-        self.source: Source
+        self.source: ActiveRuns
         self._number = 0
         self._asked: dict[int, asyncio.Future[PartsTold]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], None]] = {}
@@ -181,8 +181,8 @@ class Listening:
                 break
             after = page.sequences[-1]
             for kind, payload in zip(page.kinds, page.payloads, strict=True):
-                if kind[0] == Published.event_name:
-                    event: Published = _codec.decode(*kind, payload)
+                if kind[0] == PartsPublished.event_name:
+                    event: PartsPublished = _codec.decode(*kind, payload)
                     new = event.parts[max(offset + len(found) - event.first, 0) :]
                     found += new
                     size += sum(map(len, new))

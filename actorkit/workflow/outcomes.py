@@ -12,7 +12,15 @@ import msgspec
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
-__all__ = ["CANCELLED", "TIME", "Outcome", "decode_outcomes", "encode_outcomes", "refusal_as_stored", "stored_refusal"]
+__all__ = [
+    "CANCELLED",
+    "TIME",
+    "StepOutcome",
+    "decode_outcomes",
+    "encode_outcomes",
+    "refusal_as_stored",
+    "stored_refusal",
+]
 
 TIME: Final = "time"
 """The name of the outcome that only says how late it is."""
@@ -20,7 +28,7 @@ CANCELLED: Final = "cancelled"
 """The name of the outcome that somebody wants the run to end."""
 
 
-class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One thing that the body was told."""
 
     name: str
@@ -38,7 +46,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 encode_outcomes: Final = msgspec.msgpack.Encoder().encode
-decode_outcomes: Final = msgspec.msgpack.Decoder(list[Outcome]).decode
+decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 
 
 def refusal_as_stored(refusal: Rejected) -> bytes:

@@ -10,7 +10,7 @@ from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding, check_size
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, History, Status
+from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory, RunStatus
 from actorkit.workflow.outcomes import stored_refusal
 from actorkit.workflow.parts import Part
 from actorkit.workflow.run import digest_of
@@ -20,7 +20,7 @@ __all__ = ["RunReference"]
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_handlers: Final = entity_type_of(History).handlers
+_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 @runtime_checkable
@@ -108,7 +108,7 @@ class RunReference(Generic[P, R]):
         """
         return self._call("cancel")
 
-    def status(self) -> Coroutine[Any, Any, Status]:
+    def status(self) -> Coroutine[Any, Any, RunStatus]:
         """How far it is."""
         return self._call("status")
 

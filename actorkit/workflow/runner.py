@@ -24,7 +24,7 @@ from actorkit.sharding.shard import Shard
 from actorkit.workflow.drive import Drive
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.execution import FunctionCall
-from actorkit.workflow.history import Began, Ended, History, Phase, Signalled
+from actorkit.workflow.history import Began, Ended, Phase, RunHistory, Signalled
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Tail
 from actorkit.workflow.settings import WorkflowSettings
@@ -37,8 +37,8 @@ _PAGE: Final = 1_000
 _AGAIN_S: Final = 0.1
 _LOOK_AROUND_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
-_codec: Final = entity_type_of(History).codec
-_handlers: Final = entity_type_of(History).handlers
+_codec: Final = entity_type_of(RunHistory).codec
+_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 class Runner:

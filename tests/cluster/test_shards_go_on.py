@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from actorkit.cluster.member import Change
+from actorkit.cluster.member import MemberChange
 from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.node import Node
 from tests.cluster.worlds import SHARDS, Tally, cut, formed, until
@@ -33,7 +33,7 @@ async def all_serve(world: World) -> None:
 def excluded(node: Node) -> int:
     """How often it was."""
     assert node.system is not None
-    return node.system.clustering.cluster.changes[Change.EXCLUDED]
+    return node.system.clustering.cluster.changes[MemberChange.EXCLUDED]
 
 
 def world(seed: int, nodes: int = 3) -> World:

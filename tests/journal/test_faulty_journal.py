@@ -9,7 +9,7 @@ import pytest
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Refused, StoredSnapshot
-from actorkit.testing.faulty_journal import Fault, FaultyJournal, Spoil
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.journal_spec import JournalSpec, MakeStore, some_append, take_shards
 
 
@@ -30,14 +30,14 @@ async def journal() -> FaultyJournal:
 @pytest.mark.parametrize(
     ("fault", "error", "stored"),
     [
-        (Fault.UNCERTAIN_LOST, AppendUncertain, 0),
-        (Fault.UNCERTAIN_STORED, AppendUncertain, 1),
-        (Fault.UNAVAILABLE, JournalUnavailable, 0),
+        (BatchFault.UNCERTAIN_LOST, AppendUncertain, 0),
+        (BatchFault.UNCERTAIN_STORED, AppendUncertain, 1),
+        (BatchFault.UNAVAILABLE, JournalUnavailable, 0),
         (JournalUnavailable("mine"), JournalUnavailable, 0),
     ],
 )
 async def test_a_fault_of_the_next_append(
-    journal: FaultyJournal, fault: Fault, error: type[Exception], stored: int
+    journal: FaultyJournal, fault: BatchFault, error: type[Exception], stored: int
 ) -> None:
     journal.faults.extend([None, fault])
     await journal.append([some_append(0)])
@@ -49,7 +49,7 @@ async def test_a_fault_of_the_next_append(
 
 
 async def test_a_failed_journal_stays_failed(journal: FaultyJournal) -> None:
-    journal.faults.append(Fault.FAILED)
+    journal.faults.append(BatchFault.FAILED)
     for _ in range(2):
         with pytest.raises(JournalFailed):
             await journal.append([some_append(0)])
@@ -58,7 +58,7 @@ async def test_a_failed_journal_stays_failed(journal: FaultyJournal) -> None:
 
 
 async def test_a_hung_append_is_stored_late_although_its_caller_is_gone(journal: FaultyJournal) -> None:
-    journal.faults.append(Fault.HANG)
+    journal.faults.append(BatchFault.HANG)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
             await journal.append([some_append(0)])
@@ -69,7 +69,7 @@ async def test_a_hung_append_is_stored_late_although_its_caller_is_gone(journal:
 
 
 async def test_raising_the_epoch_kills_a_hung_append(journal: FaultyJournal) -> None:
-    journal.faults.append(Fault.HANG)
+    journal.faults.append(BatchFault.HANG)
     hung = asyncio.ensure_future(journal.append([some_append(0)]))
     await asyncio.sleep(0)
     assert await take_shards(journal, [0], owner="me") == [Acquired(0, 2, 0)]
@@ -78,7 +78,7 @@ async def test_raising_the_epoch_kills_a_hung_append(journal: FaultyJournal) -> 
 
 
 async def test_a_hung_append_may_be_lost(journal: FaultyJournal) -> None:
-    journal.faults.append(Fault.HANG_LOST)
+    journal.faults.append(BatchFault.HANG_LOST)
     hung = asyncio.ensure_future(journal.append([some_append(0)]))
     await asyncio.sleep(0)
     await journal.release_hung()

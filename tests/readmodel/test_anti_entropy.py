@@ -10,7 +10,7 @@ import pytest
 from actorkit.readmodel import documents
 from actorkit.readmodel.anti_entropy import Send
 from actorkit.readmodel.documents import NOTHING, Document, Update
-from actorkit.readmodel.messages import Ask, Digest, DocumentVersion, Updates, Want
+from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
 from tests.readmodel.village import GENERATION, Node, Village
@@ -314,7 +314,7 @@ def test_what_was_written_before_the_store_went_back_is_not_listened_to() -> Non
     village = started(Village(8, nodes=2, shards=2))
     node, peer = village.nodes
     for message in (
-        Ask(GENERATION + 1, 0.0),
+        DigestRequest(GENERATION + 1, 0.0),
         Digest(GENERATION + 1, 0.0, (DocumentVersion(0, 9, 9, 9, 0),), False),
         msgspec.structs.replace(carried(update_of(1, 99)), generation=GENERATION + 1),
         Want(GENERATION + 1, 0, {0: NOTHING}),
@@ -327,5 +327,5 @@ def test_what_was_written_before_the_store_went_back_is_not_listened_to() -> Non
 
 def test_strangers_are_not_listened_to() -> None:
     node = started(Village(10, nodes=2, shards=2)).nodes[0]
-    for message in (Ask(GENERATION, 0.0), carried(update_of(1, 99)), Want(GENERATION, 0, {0: NOTHING})):
+    for message in (DigestRequest(GENERATION, 0.0), carried(update_of(1, 99)), Want(GENERATION, 0, {0: NOTHING})):
         assert node.core.take("stranger", message, 5.0) == []

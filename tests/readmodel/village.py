@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Refused, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.messages import Message, Updates
@@ -59,7 +59,7 @@ class Node:
             elif isinstance(effect, Changed):
                 for key, data in effect.values.items():
                     self.show(key, stamp_in(data))
-            elif isinstance(effect, Refused):
+            elif isinstance(effect, Discarded):
                 self.refused.append(effect.why)
 
     def flush_later(self) -> None:

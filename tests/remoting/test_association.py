@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.association import Association, AssociationState
-from actorkit.remoting.handshake import Challenge, Hello, Local, Reason, decode, encode
+from actorkit.remoting.handshake import Challenge, Hello, Local, RefusalReason, decode, encode
 from actorkit.testing.simulation import stream
 from actorkit.wire import Codec, FrameKind, Sealer
 from actorkit.wire.frames import HEADER_BYTES, handshake_frame, open_handshake
@@ -91,10 +91,10 @@ def test_two_nodes_of_a_cluster_get_to_know_each_other(secret: bytes) -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"versions": (2, 3)}, Reason.VERSION),
-        ({"secret": b"another secret, just as long"}, Reason.SECRET),
-        ({"secret": b""}, Reason.SECRET),
-        ({"node": NodeId("b", "life-1")}, Reason.ITSELF),
+        ({"versions": (2, 3)}, RefusalReason.VERSION),
+        ({"secret": b"another secret, just as long"}, RefusalReason.SECRET),
+        ({"secret": b""}, RefusalReason.SECRET),
+        ({"node": NodeId("b", "life-1")}, RefusalReason.ITSELF),
     ],
 )
 def test_who_does_not_belong_is_refused_and_told_why(changes: dict[str, object], reason: str) -> None:
@@ -173,7 +173,7 @@ def test_a_reflected_handshake_proves_nothing() -> None:
     a, own = ends.initiator(local("a")), ends.acceptor(local("a"))
     connect(a, own)
     assert a.state is own.state is AssociationState.ENDED
-    assert a.reason == Reason.ITSELF
+    assert a.reason == RefusalReason.ITSELF
     # The same under another name: a's own proof and frames are of the other role.
     a, other = ends.initiator(local("a")), ends.initiator(local("a"))
     (hello,) = take(a)

@@ -13,7 +13,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.admission import Admission
-from actorkit.remoting.arbitration import Existing, Incoming, admits
+from actorkit.remoting.arbitration import Applicant, Existing, admits
 from actorkit.remoting.backoff import Backoff
 from actorkit.remoting.outbox import Outbox
 from actorkit.remoting.route import Route, RouteInput, RouteState
@@ -24,29 +24,29 @@ B_AGAIN = NodeId("b", "2")
 
 
 def test_of_two_handshakes_that_cross_exactly_one_is_let_in() -> None:
-    at_a = admits(A, Incoming(B, 1, b""), None, greeting=True)
-    at_b = admits(B, Incoming(A, 1, b""), None, greeting=True)
+    at_a = admits(A, Applicant(B, 1, b""), None, greeting=True)
+    at_b = admits(B, Applicant(A, 1, b""), None, greeting=True)
     assert (at_a, at_b) == (False, True)
-    assert admits(A, Incoming(B, 1, b""), None, greeting=False)
+    assert admits(A, Applicant(B, 1, b""), None, greeting=False)
 
 
 @pytest.mark.parametrize(
     ("incoming", "existing", "admitted"),
     [
         # We made the open one: only who knows that it is over comes in.
-        (Incoming(B, 9, b"s1"), Existing(B, b"s1", None), True),
-        (Incoming(B, 9, b""), Existing(B, b"s1", None), False),
-        (Incoming(B, 9, b"s0"), Existing(B, b"s1", None), False),
+        (Applicant(B, 9, b"s1"), Existing(B, b"s1", None), True),
+        (Applicant(B, 9, b""), Existing(B, b"s1", None), False),
+        (Applicant(B, 9, b"s0"), Existing(B, b"s1", None), False),
         # They made it: a later attempt of theirs replaces it, an earlier one that comes late does not.
-        (Incoming(B, 2, b""), Existing(B, b"s1", 1), True),
-        (Incoming(B, 1, b"s1"), Existing(B, b"s1", 2), False),
+        (Applicant(B, 2, b""), Existing(B, b"s1", 1), True),
+        (Applicant(B, 1, b"s1"), Existing(B, b"s1", 2), False),
         # Another incarnation ends whatever there was.
-        (Incoming(B_AGAIN, 1, b""), Existing(B, b"s1", None), True),
-        (Incoming(B_AGAIN, 1, b""), Existing(B, b"s1", 7), True),
+        (Applicant(B_AGAIN, 1, b""), Existing(B, b"s1", None), True),
+        (Applicant(B_AGAIN, 1, b""), Existing(B, b"s1", 7), True),
     ],
 )
 def test_an_open_connection_gives_way_to_those_who_know_it_is_over(
-    incoming: Incoming, existing: Existing, admitted: bool
+    incoming: Applicant, existing: Existing, admitted: bool
 ) -> None:
     for local in (A, NodeId("z", "1")):
         assert admits(local, incoming, existing, greeting=False) is admitted

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from actorkit.testing.simulation.search import Failure, attempt, search, simulation_named
+from actorkit.testing.simulation.search import FailedSeed, attempt, search, simulation_named
 from actorkit.testing.simulation.trial import Result, Tally, Trial
 from tests.simulation.toy import RAISING, TOY, Asked, Toy
 
@@ -24,7 +24,7 @@ def test_all_seeds_are_run_once_and_what_they_found_comes_in_their_order(process
     shown: list[int] = []
     newest: list[int] = []
 
-    def progress(tally: Tally, failures: list[Failure]) -> None:
+    def progress(tally: Tally, failures: list[FailedSeed]) -> None:
         shown.append(tally.seeds)
         newest.extend(failure.seed for failure in failures)
 

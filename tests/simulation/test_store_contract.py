@@ -9,7 +9,7 @@ import pytest
 from actorkit.journal.protocols import Store
 from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
 from actorkit.testing.journal_spec import JournalSpec, MakeStore
-from actorkit.testing.simulation.connection import Connection
+from actorkit.testing.simulation.connection import StoreConnection
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore
@@ -27,7 +27,7 @@ class Place:
         assert isinstance(loop, SimulatedLoop)
         if self.store is None:
             self.store = SimulatedStore(loop, stream(self.seed, "store"))
-        return Connection(self.store)
+        return StoreConnection(self.store)
 
 
 class TestSimulatedStore(JournalSpec):

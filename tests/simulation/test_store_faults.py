@@ -11,7 +11,7 @@ from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
 from actorkit.testing.journal_spec import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
-from actorkit.testing.simulation.connection import Connection
+from actorkit.testing.simulation.connection import StoreConnection
 
 
 def loop_now() -> SimulatedLoop:
@@ -20,16 +20,16 @@ def loop_now() -> SimulatedLoop:
     return loop
 
 
-async def opened(seed: int = 1, settings: StoreSettings = StoreSettings()) -> tuple[SimulatedStore, Connection]:  # noqa: B008 - frozen
+async def opened(seed: int = 1, settings: StoreSettings = StoreSettings()) -> tuple[SimulatedStore, StoreConnection]:  # noqa: B008 - frozen
     """A store with four shards, all of them owned by ``a`` under epoch 1."""
     store = SimulatedStore(loop_now(), stream(seed, "store"), settings=settings)
-    connection = Connection(store, node="a")
+    connection = StoreConnection(store, node="a")
     await connection.open(4)
     await take_shards(connection, range(4), owner="a")
     return store, connection
 
 
-async def stored(connection: Connection) -> int:
+async def stored(connection: StoreConnection) -> int:
     return len(await connection.read_log(0, after=0, limit=100))
 
 
@@ -69,7 +69,7 @@ async def test_after_a_failed_sync_the_connection_says_nothing_any_more() -> Non
     store.start()
     with pytest.raises(JournalFailed):
         await connection.status()
-    another = Connection(store, node="a")
+    another = StoreConnection(store, node="a")
     await another.open(None)
     assert await stored(another) in (0, 1)
 
@@ -110,7 +110,7 @@ async def test_a_late_append_arrives_after_others_have_read_and_the_fence_keeps_
 @pytest.mark.parametrize(("told", "takes_s"), [(True, 0.1), (False, 5.0)])
 async def test_unreachable_from_one_node_only(told: bool, takes_s: float) -> None:
     store, connection = await opened()
-    other = Connection(store, node="b")
+    other = StoreConnection(store, node="b")
     await other.open(None)
     store.faults.unreachable["a"] = told
     began_s = loop_now().now_s
@@ -164,7 +164,7 @@ async def test_an_older_copy_has_another_generation_and_ends_old_connections() -
     store.restore(store.disk.length - 2)
     with pytest.raises(JournalFailed, match="older copy"):
         await connection.status()
-    again = Connection(store, node="a")
+    again = StoreConnection(store, node="a")
     await again.open(None)
     assert again.generation == connection.generation + 1
     assert await stored(again) == 2

@@ -16,7 +16,7 @@ import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, Run, State, applies, command, step, workflow
 from actorkit.journal.protocols import Recorded
-from actorkit.workflow.history import Began, Ended, Held, NotUndone
+from actorkit.workflow.history import Began, Ended, NotUndone, RunHeld
 
 __all__ = ["Plan", "Purse", "check_purses", "drawn", "encoded", "play"]
 
@@ -109,7 +109,7 @@ class Within(msgspec.Struct, tag=True, frozen=True):
 Plan: TypeAlias = Take | Ask | Sleep | InOrder | AtOnce | First | Within
 
 _DEPTH = 3
-_LASTING = (Began.event_name, Held.event_name, NotUndone.event_name, Ended.event_name)
+_LASTING = (Began.event_name, RunHeld.event_name, NotUndone.event_name, Ended.event_name)
 
 _codec = msgspec.json.Decoder(Plan)
 

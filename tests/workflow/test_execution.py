@@ -12,7 +12,7 @@ from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.execution import Execution, Returned
-from actorkit.workflow.outcomes import CANCELLED, TIME, Outcome, refusal_as_stored
+from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, refusal_as_stored
 from actorkit.workflow.run import Run
 from tests.workflow.plans import Plan, drawn, encoded, play
 
@@ -44,7 +44,7 @@ class Told:
         self.execution.run(play.body(Run(self.execution, "r", 1, 7), arguments))
         self.places = [self._place()]
 
-    def tell(self, outcome: Outcome) -> None:
+    def tell(self, outcome: StepOutcome) -> None:
         self.execution.tell(outcome)
         self.places.append(self._place())
 
@@ -59,31 +59,31 @@ class Told:
         )
 
 
-def next_outcome(told: Told, random: Random, now_us: int) -> Outcome | None:
+def next_outcome(told: Told, random: Random, now_us: int) -> StepOutcome | None:
     """Any of those that may come next."""
     execution = told.execution
     steps = list(execution.open.values())
     timer_us = execution.loop.next_timer_us
     if timer_us is not None and (not steps or random.random() < 0.2):
-        return Outcome(TIME, 0, b"", max(timer_us, now_us))
+        return StepOutcome(TIME, 0, b"", max(timer_us, now_us))
     if not steps:
         return None
     if random.random() < 0.02:
-        return Outcome(CANCELLED, 1, b"", now_us)
+        return StepOutcome(CANCELLED, 1, b"", now_us)
     step = random.choice(steps)
     work: Any = step.work
     if not isinstance(work, Call):
-        return Outcome(step.name, step.number, step.digest, now_us, step.reply.encode(1))
+        return StepOutcome(step.name, step.number, step.digest, now_us, step.reply.encode(1))
     if work.handler.name == "refuse" or random.random() < 0.02:
-        return Outcome(step.name, step.number, step.digest, now_us, b"", refusal_as_stored(Rejected("no")))
+        return StepOutcome(step.name, step.number, step.digest, now_us, b"", refusal_as_stored(Rejected("no")))
     reply = work.args[0] if work.handler.name == "take" else None
-    return Outcome(step.name, step.number, step.digest, now_us, step.reply.encode(reply))
+    return StepOutcome(step.name, step.number, step.digest, now_us, step.reply.encode(reply))
 
 
 @given(st.integers(0, 1 << 32), st.integers(0, 1 << 32))
 def test_a_body_that_is_told_the_same_comes_to_the_same_place_each_time(shape: int, order: int) -> None:
     plan, random = drawn(Random(shape)), Random(order)
-    first, outcomes, now_us = Told(plan), list[Outcome](), BEGAN_US
+    first, outcomes, now_us = Told(plan), list[StepOutcome](), BEGAN_US
     while first.execution.ending is None:
         now_us += random.randrange(5_000)
         outcome = next_outcome(first, random, now_us)

@@ -11,7 +11,7 @@ from pathlib import Path
 from actorkit import Run, step, workflow
 from actorkit.ids import PersistenceId
 from actorkit.workflow.execution import Execution, Returned
-from actorkit.workflow.outcomes import TIME, Outcome
+from actorkit.workflow.outcomes import TIME, StepOutcome
 
 PROJECT = Path(__file__).parent.parent.parent
 BEGAN_US = 1_700_000_000_000_000
@@ -54,9 +54,9 @@ def replayed() -> list[str]:
         now_us += 2_000_000
         for number in (first + 1, first, first + 2):
             step = steps[number]
-            execution.tell(Outcome(step.name, number, step.digest, now_us, step.reply.encode(number)))
+            execution.tell(StepOutcome(step.name, number, step.digest, now_us, step.reply.encode(number)))
         now_us += 1_000_000
-        execution.tell(Outcome(TIME, 0, b"", now_us))
+        execution.tell(StepOutcome(TIME, 0, b"", now_us))
     assert isinstance(execution.ending, Returned)
     seen: list[str] = execution.ending.value
     return seen

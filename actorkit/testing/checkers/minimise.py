@@ -20,7 +20,7 @@ import msgspec
 from actorkit.testing.checkers.attempts import Effect
 from actorkit.testing.checkers.history import Outcome
 from actorkit.testing.checkers.model import Model
-from actorkit.testing.checkers.search import Found, Start, changes_nothing, ordered, search
+from actorkit.testing.checkers.search import SearchResult, Start, changes_nothing, ordered, search
 
 __all__ = ["WrongHistory", "minimise"]
 
@@ -50,7 +50,7 @@ class WrongHistory(msgspec.Struct, frozen=True):
     """States that were possible when it came to the culprit, and what the right answer would have been in each."""
 
 
-def minimise(effects: Sequence[Effect], model: Model[Any], found: Found, *, steps_max: int) -> WrongHistory:
+def minimise(effects: Sequence[Effect], model: Model[Any], found: SearchResult, *, steps_max: int) -> WrongHistory:
     """The shortest contradiction in effects that ``search`` has found wrong, within a number of steps."""
     tried: list[WrongHistory] = []
     for window in _WINDOWS:
@@ -62,7 +62,7 @@ def minimise(effects: Sequence[Effect], model: Model[Any], found: Found, *, step
 
 class _Minimiser:
     def __init__(
-        self, effects: Sequence[Effect], model: Model[Any], found: Found, window: range, steps_max: int
+        self, effects: Sequence[Effect], model: Model[Any], found: SearchResult, window: range, steps_max: int
     ) -> None:
         self.model = model
         self.found = found
@@ -104,7 +104,7 @@ class _Minimiser:
             ),
         )
 
-    def _search(self, some: Sequence[Effect | None]) -> Found:
+    def _search(self, some: Sequence[Effect | None]) -> SearchResult:
         effects = [effect for effect in some if effect is not None]
         budget = max(0, min(_STEPS_EACH, self.steps_left))
         found = search(effects, self.model, steps_max=budget, starts=self.starts)

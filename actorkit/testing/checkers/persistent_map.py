@@ -20,13 +20,13 @@ _ABSENT: Final[Any] = object()
 _HASH_MASK: Final = (1 << 61) - 1
 
 
-class _Version:
+class _MapVersion:
     """One version: it holds the dict, or knows its neighbour on the way to the one that does."""
 
     __slots__ = ("digest", "held", "key", "toward", "value")
 
     held: dict[Any, Any] | None
-    toward: _Version | None
+    toward: _MapVersion | None
     key: Any
     value: Any
     """The value of this version under ``key``, by which alone it differs from the neighbour."""
@@ -35,15 +35,15 @@ class _Version:
     def holds(self, held: dict[Any, Any]) -> None:
         self.held, self.toward, self.key, self.value = held, None, None, None
 
-    def differs(self, toward: _Version, key: Any, value: Any) -> None:
+    def differs(self, toward: _MapVersion, key: Any, value: Any) -> None:
         self.held, self.toward, self.key, self.value = None, toward, key, value
 
     def here(self) -> dict[Any, Any]:
         """Moves the dict to this version."""
         if self.held is not None:
             return self.held
-        path: list[_Version] = []
-        version: _Version = self
+        path: list[_MapVersion] = []
+        version: _MapVersion = self
         while version.toward is not None:
             path.append(version)
             version = version.toward
@@ -58,7 +58,7 @@ class _Version:
         return held
 
 
-class PersistentMap(_Version, Mapping[K, V]):
+class PersistentMap(_MapVersion, Mapping[K, V]):
     """Hashable; keys and values must be too. ``set`` and ``without`` give the next version."""
 
     __slots__ = ()
@@ -111,7 +111,7 @@ class PersistentMap(_Version, Mapping[K, V]):
             return True
         if not isinstance(other, PersistentMap):
             return NotImplemented
-        version = cast("_Version", other)
+        version = cast("_MapVersion", other)
         if self.digest != version.digest:
             return False
         mine = self.here()

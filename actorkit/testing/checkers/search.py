@@ -28,7 +28,7 @@ from actorkit.testing.checkers.attempts import Effect
 from actorkit.testing.checkers.history import Operation, Outcome
 from actorkit.testing.checkers.model import Model
 
-__all__ = ["Found", "Start", "changes_nothing", "ordered", "search"]
+__all__ = ["SearchResult", "Start", "changes_nothing", "ordered", "search"]
 
 _STATES_KEPT = 16
 
@@ -40,7 +40,7 @@ class Start(NamedTuple):
     placed: frozenset[int] = frozenset()
 
 
-class Found(msgspec.Struct):
+class SearchResult(msgspec.Struct):
     """The result of a search."""
 
     linearizable: bool | None
@@ -88,7 +88,7 @@ def search(
     steps_max: int,
     starts: Sequence[Start] | None = None,
     note_at: int = -1,
-) -> Found:
+) -> SearchResult:
     """Looks for an order of one entity's effects that explains every answer, from one of the ``starts``.
 
     ``note_at``: after how many answers to note how it may have been.
@@ -121,7 +121,7 @@ class _Search:
         self.note_at = note_at
         self.at: list[Start] = []
 
-    def run(self, starts: Sequence[Start]) -> Found:
+    def run(self, starts: Sequence[Start]) -> SearchResult:
         reached, states = -1, dict[Any, None]()
         for start in starts:
             self.steps_left -= 1
@@ -148,8 +148,8 @@ class _Search:
                     stack.append((following, self._successors(following)))
         return self._found(False, [], reached, list(states))
 
-    def _found(self, linearizable: bool | None, order: list[Effect], reached: int, states: list[Any]) -> Found:
-        return Found(linearizable, self.steps_max - self.steps_left, order, reached, states, self.at)
+    def _found(self, linearizable: bool | None, order: list[Effect], reached: int, states: list[Any]) -> SearchResult:
+        return SearchResult(linearizable, self.steps_max - self.steps_left, order, reached, states, self.at)
 
     def _first(self, start: Start) -> _Configuration:
         low, ahead = _pass(0, _bits(self.ending, start.placed))

@@ -47,7 +47,7 @@ _ERRORS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
 }
 
 
-class _Request(msgspec.Struct, frozen=True, array_like=True):
+class _ClientRequest(msgspec.Struct, frozen=True, array_like=True):
     number: int
     type: str
     id: str
@@ -58,7 +58,7 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
     deadline_s: float
 
 
-class _Answer(msgspec.Struct, frozen=True, array_like=True):
+class _ClientAnswer(msgspec.Struct, frozen=True, array_like=True):
     number: int
     outcome: bytes = b""
     """A reply or a refusal, as the journal would keep it."""
@@ -72,8 +72,8 @@ class _Answer(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_request = msgspec.msgpack.Decoder(_Request).decode
-_decode_answer = msgspec.msgpack.Decoder(_Answer).decode
+_decode_request = msgspec.msgpack.Decoder(_ClientRequest).decode
+_decode_answer = msgspec.msgpack.Decoder(_ClientAnswer).decode
 
 
 class Door:
@@ -96,7 +96,7 @@ class Door:
         request = _decode_request(data)
         self._loop.create_task(self._handle(source, request))
 
-    async def _handle(self, source: str, request: _Request) -> None:
+    async def _handle(self, source: str, request: _ClientRequest) -> None:
         region, loop, process = self._system.region, self._loop, self._process
         began_s, paused_s = loop.time(), process.paused_s
         try:
@@ -106,11 +106,11 @@ class Door:
             call: Call[Any] = Call(region, pid, handler, args, request.key, request.deadline_s)
             call.command_id = request.command_id
             reply = await call
-            answer = _Answer(request.number, encode_outcome(b"", handler.signature.reply.encode(reply)))
+            answer = _ClientAnswer(request.number, encode_outcome(b"", handler.signature.reply.encode(reply)))
         except Rejected as refusal:
-            answer = _Answer(request.number, encode_rejection(b"", refusal))
+            answer = _ClientAnswer(request.number, encode_rejection(b"", refusal))
         except Overloaded as full:
-            answer = _Answer(
+            answer = _ClientAnswer(
                 request.number,
                 error="Overloaded",
                 target=full.what,
@@ -118,9 +118,9 @@ class Door:
                 retry_after_s=full.retry_after_s,
             )
         except (Unavailable, OutcomeUnknown) as error:
-            answer = _Answer(request.number, error=type(error).__name__, target=error.target, why=error.why)
+            answer = _ClientAnswer(request.number, error=type(error).__name__, target=error.target, why=error.why)
         except (ActorkitError, ValueError, TypeError) as error:
-            answer = _Answer(request.number, error="Unavailable", target=self._address, why=repr(error))
+            answer = _ClientAnswer(request.number, error="Unavailable", target=self._address, why=repr(error))
         took_s = loop.time() - began_s - (process.paused_s - paused_s) * process.clock.rate
         if took_s > request.deadline_s + 0.1 + 1e-6:
             self.late.append(f"{request.type}/{request.id}.{request.handler} took {took_s:.3f} s: {answer.error}")
@@ -136,7 +136,7 @@ class _Waiting:
         self.copies = 1
         """The number of answers that may come. As long as one is out, another one saying "not executed" says
         nothing."""
-        self.unknown: _Answer | None = None
+        self.unknown: _ClientAnswer | None = None
         """The answer of a copy whose outcome is unknown. That another one was not executed changes nothing about it."""
         self.timer: asyncio.TimerHandle
 
@@ -190,7 +190,7 @@ class Client:
         self._numbers += 1
         number, pid, handler = self._numbers, call.pid, call.handler
         within_s = self._deadline_s if call.deadline_s is None else call.deadline_s
-        request = _Request(number, *pid, handler.name, call.encoded_args, call.command_id, call.key, within_s)
+        request = _ClientRequest(number, *pid, handler.name, call.encoded_args, call.command_id, call.key, within_s)
         future: asyncio.Future[Any] = self._loop.create_future()
         waiting = self._waiting[number] = _Waiting(call, future)
         waiting.timer = self._loop.call_later(within_s + _PATIENCE_S, self._gave_up, number)
@@ -198,7 +198,7 @@ class Client:
         waiting.copies = self._network.send(self.name, node, _encode(request), may_repeat=call.key is not None)
         return future
 
-    def _says_all(self, answer: _Answer) -> _Answer | None:
+    def _says_all(self, answer: _ClientAnswer) -> _ClientAnswer | None:
         """Returns what is known of the request now that this is the answer to one of its copies; ``None``: nothing
         yet."""
         waiting = self._waiting.get(answer.number)
@@ -219,7 +219,7 @@ class Client:
     def _receive(self, source: str, data: bytes) -> None:
         self._answered(_decode_answer(data))
 
-    def _answered(self, one: _Answer) -> None:
+    def _answered(self, one: _ClientAnswer) -> None:
         answer = self._says_all(one)
         if answer is None:
             return
@@ -246,7 +246,7 @@ class Client:
         request = _decode_request(data)
         why = f"{target} refuses the connection"
         self._answered(
-            _Answer(request.number, error=Unavailable.__name__, target=f"{request.type}/{request.id}", why=why)
+            _ClientAnswer(request.number, error=Unavailable.__name__, target=f"{request.type}/{request.id}", why=why)
         )
 
     def _gave_up(self, number: int) -> None:

@@ -18,7 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from actorkit.testing.simulation.faults import CATALOGUE
-from actorkit.testing.simulation.search import Failure, search, shrunk, simulation_named
+from actorkit.testing.simulation.search import FailedSeed, search, shrunk, simulation_named
 from actorkit.testing.simulation.trial import Simulation, Tally
 
 __all__ = ["main"]
@@ -65,13 +65,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _INTERRUPTED_STATUS if interrupted else 0
 
 
-def _searched(console: Console, name: str, seeds: range, processes: int | None) -> tuple[Tally, list[Failure], bool]:
+def _searched(console: Console, name: str, seeds: range, processes: int | None) -> tuple[Tally, list[FailedSeed], bool]:
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console) as shown:
         bar = shown.add_task("nothing found", total=len(seeds))
         next_line_s = time.monotonic() + _LINE_EVERY_S
 
-        def progress(tally: Tally, newest: list[Failure]) -> None:
+        def progress(tally: Tally, newest: list[FailedSeed]) -> None:
             nonlocal next_line_s
             found = f"{tally.failing} failing" if tally.failing else "nothing found"
             shown.update(bar, completed=tally.seeds, description=found)
@@ -100,7 +100,7 @@ def _report(console: Console, tally: Tally, took_s: float) -> None:
         )
 
 
-def _report_failures(console: Console, simulation: Simulation[Any], failures: Sequence[Failure]) -> None:
+def _report_failures(console: Console, simulation: Simulation[Any], failures: Sequence[FailedSeed]) -> None:
     if not failures:
         console.print("Nothing was found.")
         return
@@ -113,7 +113,7 @@ def _report_failures(console: Console, simulation: Simulation[Any], failures: Se
         console.print(f"  and {len(failures) - _FAILURES_SHOWN:,} more")
 
 
-def _first_of_each_kind(failure: Failure) -> Iterable[tuple[str, str]]:
+def _first_of_each_kind(failure: FailedSeed) -> Iterable[tuple[str, str]]:
     found: dict[str, str] = {}
     for finding in failure.findings:
         found.setdefault(finding.kind, finding.what)
@@ -125,7 +125,7 @@ def _short(what: str) -> str:
     return line if len(line) <= 200 else line[:199] + "…"
 
 
-def _shrink(console: Console, simulation: Simulation[Any], failures: Sequence[Failure], directory: Path) -> None:
+def _shrink(console: Console, simulation: Simulation[Any], failures: Sequence[FailedSeed], directory: Path) -> None:
     seeds: dict[str, int] = {}
     for failure in failures:
         for finding in failure.findings:

@@ -25,12 +25,12 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.testing.simulation.process import Process
-from actorkit.testing.simulation.store import Request, SimulatedStore
+from actorkit.testing.simulation.store import SimulatedStore, StoreRequest
 
-__all__ = ["Connection"]
+__all__ = ["StoreConnection"]
 
 
-class Connection:
+class StoreConnection:
     """Every call is a request that travels; what may happen to one, ``SimulatedStore`` decides."""
 
     def __init__(self, store: SimulatedStore, *, node: str = "", process: Process | None = None) -> None:
@@ -69,7 +69,7 @@ class Connection:
             raise JournalUnavailable("the journal is not open")
         loop = self._store.loop
         future = loop.create_future()
-        self._store.send(Request(self, method, args, options, future, loop.now_s, shifts=shifts))
+        self._store.send(StoreRequest(self, method, args, options, future, loop.now_s, shifts=shifts))
         return await future
 
     async def open(self, shards: int | None) -> None:

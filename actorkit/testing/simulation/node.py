@@ -14,7 +14,7 @@ from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.testing.simulation.clients import Door
-from actorkit.testing.simulation.connection import Connection
+from actorkit.testing.simulation.connection import StoreConnection
 from actorkit.testing.simulation.process import MachineClock, Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.simulation.transport import SimulatedTransport
@@ -87,7 +87,7 @@ class Node:
             system = Context().run(
                 partial(
                     _System,
-                    Connection(world.store, node=self.name, process=process),
+                    StoreConnection(world.store, node=self.name, process=process),
                     name=self.name,
                     shards=settings.shards,
                     entities=settings.entities,

@@ -26,7 +26,7 @@ from actorkit.testing.simulation.trial import Case, Finding, Result, Simulation,
 if TYPE_CHECKING:
     from multiprocessing.synchronize import Event
 
-__all__ = ["Failure", "attempt", "search", "shrunk", "simulation_named"]
+__all__ = ["FailedSeed", "attempt", "search", "shrunk", "simulation_named"]
 
 _SEEDS_AT_ONCE = 8
 _AHEAD = 3
@@ -35,7 +35,7 @@ _TRIAL_MAX_S = 120.0
 """A trial that takes this long in real time hangs: the usual ones take a fifth of a second."""
 
 
-class Failure(msgspec.Struct, frozen=True):
+class FailedSeed(msgspec.Struct, frozen=True):
     """A seed whose trial has found something."""
 
     seed: int
@@ -101,9 +101,9 @@ def _end_with_parent() -> None:
     os._exit(1)
 
 
-def _work(name: str, seeds: range) -> tuple[Tally, list[Failure]]:
+def _work(name: str, seeds: range) -> tuple[Tally, list[FailedSeed]]:
     simulation = simulation_named(name)
-    tally, failures = Tally(), list[Failure]()
+    tally, failures = Tally(), list[FailedSeed]()
     for seed in seeds:
         if _stop is not None and _stop.is_set():
             break
@@ -115,7 +115,7 @@ def _work(name: str, seeds: range) -> tuple[Tally, list[Failure]]:
             result = attempt(simulation, trial)
         tally.add(result)
         if result.findings:
-            failures.append(Failure(seed, result.findings, result.digest))
+            failures.append(FailedSeed(seed, result.findings, result.digest))
     return tally, failures
 
 
@@ -146,8 +146,8 @@ def search(
     seeds: range,
     *,
     processes: int | None = None,
-    progress: Callable[[Tally, list[Failure]], None] = lambda tally, failures: None,
-) -> tuple[Tally, list[Failure], bool]:
+    progress: Callable[[Tally, list[FailedSeed]], None] = lambda tally, failures: None,
+) -> tuple[Tally, list[FailedSeed], bool]:
     """Runs the trials of ``seeds`` of the simulation of that name, on so many processes (else one for each core).
 
     ``progress`` gets the counts up to now, and the newest failures, every now and then. Returns the counts, the failing
@@ -155,10 +155,10 @@ def search(
     """
     count = processes or os.cpu_count() or 1
     context = get_context("spawn")
-    tally, failures, stop = Tally(), list[Failure](), context.Event()
+    tally, failures, stop = Tally(), list[FailedSeed](), context.Event()
     pieces = (seeds[first : first + _SEEDS_AT_ONCE] for first in range(0, len(seeds), _SEEDS_AT_ONCE))
     pool = ProcessPoolExecutor(count, mp_context=context, initializer=_begin, initargs=(sys.path[:], stop))
-    running: set[Future[tuple[Tally, list[Failure]]]] = set()
+    running: set[Future[tuple[Tally, list[FailedSeed]]]] = set()
     with _interrupt_sets(stop), pool:
         while True:
             while len(running) < count * _AHEAD and not stop.is_set() and (piece := next(pieces, None)) is not None:

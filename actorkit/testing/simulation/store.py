@@ -4,7 +4,7 @@ A request travels, waits for its turn if it writes, is written, synced and answe
 the seed, and at each step it may come to grief. What is acknowledged has been synced, unless ``StoreSettings.sync``
 says otherwise: that, ``fence``, ``expect`` and ``settle`` are there to check that the checkers notice.
 
-Every node has a ``Connection`` of its own, which is what it takes for its ``Store``. A request that has left goes on
+Every node has a ``StoreConnection`` of its own, which is what it takes for its ``Store``. A request that has left goes on
 by itself: cancelling the call that sent it, or killing the process, does not recall it.
 """
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     import asyncio
     from random import Random
 
-    from actorkit.testing.simulation.connection import Connection
+    from actorkit.testing.simulation.connection import StoreConnection
 
-__all__ = ["Request", "SimulatedStore", "StoreFaults", "StoreSettings"]
+__all__ = ["SimulatedStore", "StoreFaults", "StoreRequest", "StoreSettings"]
 
 Span = tuple[float, float]
 """A delay in seconds: at least, at most."""
@@ -88,14 +88,14 @@ class StoreFaults:
         """Nodes that do not reach the store; true: they are told at once, false: silence."""
 
 
-class Request:
+class StoreRequest:
     """One call on its way."""
 
     __slots__ = ("args", "connection", "future", "method", "options", "sent_s", "shifts")
 
     def __init__(
         self,
-        connection: Connection,
+        connection: StoreConnection,
         method: str,
         args: tuple[Any, ...],
         options: dict[str, Any],
@@ -153,15 +153,15 @@ class SimulatedStore:
         self._random = random
         self.secret = random.randbytes(32)
         self._process = loop.new_process("store")
-        self._queue: deque[Request] = deque()
-        self._serving: Request | None = None
+        self._queue: deque[StoreRequest] = deque()
+        self._serving: StoreRequest | None = None
         self._written = False
         """True if what is being served has reached the disk, and may be found there after a crash."""
         self._limbo: Write | None = None
         """A write that failed: absent until a crash, which may bring it back, or until a later one has synced."""
-        self._open_requests: dict[Request, None] = {}
+        self._open_requests: dict[StoreRequest, None] = {}
         """Requests whose answer has not left."""
-        self._lost: dict[Request, None] = {}
+        self._lost: dict[StoreRequest, None] = {}
         """Requests whose caller waits for what will not come."""
         self._sync_scheduled = False
         self._refused: set[bytes] = set()
@@ -173,7 +173,7 @@ class SimulatedStore:
 
     # ------------------------------------------------------------------------------------------------------- requests
 
-    def send(self, request: Request) -> None:
+    def send(self, request: StoreRequest) -> None:
         """For connections: the request leaves."""
         faults, random = self.faults, self._random
         self._open_requests[request] = None
@@ -195,7 +195,7 @@ class SimulatedStore:
         else:
             self.loop.call_in(self._process, delay_s, self._arrive, request)
 
-    def _lose(self, request: Request) -> None:
+    def _lose(self, request: StoreRequest) -> None:
         """Nobody will answer it: its caller finds out by itself."""
         self._open_requests.pop(request, None)
         self._lost[request] = None
@@ -205,7 +205,7 @@ class SimulatedStore:
             request.connection.process, left_s, self._settle, request, request.broken("the store does not answer")
         )
 
-    def _arrive(self, request: Request) -> None:
+    def _arrive(self, request: StoreRequest) -> None:
         connection = request.connection
         if connection.generation not in (0, self.disk.generation):
             self._answer(request, JournalFailed("the store has gone back to an older copy: this process must end"))
@@ -216,17 +216,17 @@ class SimulatedStore:
         else:
             self.loop.call_in(self._process, self._slow(self.settings.read_s), self._read, request)
 
-    def _read(self, request: Request) -> None:
+    def _read(self, request: StoreRequest) -> None:
         if self.faults.read_error and self._random.random() < self.faults.read_error:
             self.did["read_errors"] += 1
             self._answer(request, JournalUnavailable("input/output error while reading"))
         else:
             self._execute(request, lambda: self.disk.read(*self._parts(request)))
 
-    def _parts(self, request: Request) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
+    def _parts(self, request: StoreRequest) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
         return request.method, request.args, request.options
 
-    def _execute(self, request: Request, do: Callable[[], Any]) -> None:
+    def _execute(self, request: StoreRequest, do: Callable[[], Any]) -> None:
         try:
             result = do()
         except JournalError as error:
@@ -291,7 +291,7 @@ class SimulatedStore:
             return
         self._commit(request)
 
-    def _commit(self, request: Request) -> None:
+    def _commit(self, request: StoreRequest) -> None:
         """It is visible from now on."""
         method, args, options = self._parts(request)
         refused = self._refused_ones(args[0]) if method == "append" else []
@@ -333,7 +333,7 @@ class SimulatedStore:
                 self._refused.add(batch[number].metadata)
         return sorted(refused)
 
-    def _noted(self, request: Request, batch: list[Append], results: list[AppendResult]) -> list[AppendResult]:
+    def _noted(self, request: StoreRequest, batch: list[Append], results: list[AppendResult]) -> list[AppendResult]:
         for append, result in zip(batch, results, strict=True):
             self.note(
                 f"store: append of {request.connection.node}: {append.stream} {append.expected}+{len(append.events)} "
@@ -353,7 +353,7 @@ class SimulatedStore:
 
     # -------------------------------------------------------------------------------------------------------- answers
 
-    def _answer(self, request: Request, result: Any) -> None:
+    def _answer(self, request: StoreRequest, result: Any) -> None:
         if self.faults.unreachable.get(request.connection.node) is False:
             self._lose(request)
             return
@@ -361,7 +361,7 @@ class SimulatedStore:
         delay_s = self._drawn(self.settings.travel_s)
         self.loop.call_in(request.connection.process, delay_s, self._settle, request, result)
 
-    def _settle(self, request: Request, result: Any) -> None:
+    def _settle(self, request: StoreRequest, result: Any) -> None:
         """In the caller's process: the answer has come, or is not waited for any longer."""
         self._lost.pop(request, None)
         if request.future.done():

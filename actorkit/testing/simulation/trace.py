@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Callable
 from hashlib import blake2b
 
-__all__ = ["Trace"]
+__all__ = ["WorldTrace"]
 
 
-class Trace:
+class WorldTrace:
     """Collects what the parts of a world note, each line with its virtual time."""
 
     def __init__(self, now_s: Callable[[], float], *, kept: int = 200) -> None:

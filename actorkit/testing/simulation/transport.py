@@ -69,7 +69,7 @@ class SimulatedTransport:
         self._network = network
         self._address = address
         self._acceptor: Acceptor | None = None
-        self._links: dict[str, _Link] = {}
+        self._links: dict[str, _SimulatedLink] = {}
         self._seen: deque[str] = deque(maxlen=1000)
         self._life = f"{address}/{loop.now_s!r}"
         self._made = 0
@@ -86,7 +86,7 @@ class SimulatedTransport:
         """Raises ``ConnectionFailed``."""
         self._made += 1
         order = 1 + self._made % self.settings.connections
-        link = _Link(self, address, f"{self._life}/{self._made}", order=order, expected=0)
+        link = _SimulatedLink(self, address, f"{self._life}/{self._made}", order=order, expected=0)
         link.connecting = self.loop.create_future()
         link.opened = opened
         self._links[link.connection] = link
@@ -108,7 +108,7 @@ class SimulatedTransport:
         """Sends a segment on its way; whether it arrives nobody knows."""
         self._network.send(self._address, target, _encode(segment), connection=order)
 
-    def forget(self, link: _Link) -> None:
+    def forget(self, link: _SimulatedLink) -> None:
         """It is over; later segments of it are answered with a reset."""
         self._links.pop(link.connection, None)
 
@@ -130,7 +130,7 @@ class SimulatedTransport:
         self._seen.append(segment.connection)
         self._made += 1
         order = 1 + self._made % self.settings.connections
-        link = _Link(self, source, segment.connection, order=order, expected=1)
+        link = _SimulatedLink(self, source, segment.connection, order=order, expected=1)
         self._links[segment.connection] = link
         self.put(source, _Segment("accept", segment.connection), link.order)
         link.handler = acceptor.accept(link)
@@ -141,7 +141,7 @@ class SimulatedTransport:
             link.broke(f"nobody listens at {target}")
 
 
-class _Link:
+class _SimulatedLink:
     """One end of one connection. What is not acknowledged stays in ``_unacknowledged`` and is sent again."""
 
     def __init__(

@@ -42,7 +42,7 @@ from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreSettings
-from actorkit.testing.simulation.trace import Trace
+from actorkit.testing.simulation.trace import WorldTrace
 
 __all__ = ["World"]
 
@@ -76,7 +76,7 @@ class World:
         """The time when the plan that is being followed, which begins when the nodes are up, is over."""
         self.repeat = repeat
         self.loop = SimulatedLoop(time_max_s=time_max_s)
-        self.trace = Trace(lambda: self.loop.now_s, kept=lines_kept)
+        self.trace = WorldTrace(lambda: self.loop.now_s, kept=lines_kept)
         self.loop.on_crumbs = self.trace.crumbs
         note = self.trace.note
         self.did: Counter[str] = Counter()

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import assert_type
 
 from actorkit import Event
-from actorkit.testing import Given, Outcome, given, to
+from actorkit.testing import Given, Then, given, to
 from tests.typing.snippets.pool import Pool, PoolState, Released, Reserved
 
 
@@ -20,7 +20,7 @@ def sentences() -> None:
     new = given(Pool)
     assert_type(new, Given[Pool, PoolState, Reserved | Released])
     outcome = given(Pool, Reserved("r", 3), id="p").at(5).with_ids("r1").when(lambda pool: pool.reserve(3))
-    assert_type(outcome, Outcome[Pool, PoolState, Reserved | Released, str])
+    assert_type(outcome, Then[Pool, PoolState, Reserved | Released, str])
     outcome.emits(Reserved, Released("r")).replies("r1").replies(lambda reply: reply.startswith("r"))
     outcome.state(lambda state: state.free == 4).state_equals(PoolState()).rejects("sold out", left=1)
     assert_type(outcome.and_when(lambda pool: pool.free()).reply, int)
