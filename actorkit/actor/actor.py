@@ -92,7 +92,7 @@ class ActorContext(ABC):
     path: ActorPath
     self_ref: ActorRef[Any]
     parent: ActorRef[Any]
-    """Of an actor at the top: the guardian, which does nothing but supervise."""
+    """The actor's supervisor. A top-level actor has the guardian, which does nothing else."""
     timers: Timers
     """End with the instance."""
     clock: Clock
@@ -131,7 +131,7 @@ class ActorContext(ABC):
 
     @abstractmethod
     def unwatch(self, ref: ActorRef[Any]) -> None:
-        """Not be told any more, even if it has stopped and the notice is on its way."""
+        """Stops watching an actor, even if it has stopped and the notice is on its way."""
 
     @abstractmethod
     def stash(self) -> None:

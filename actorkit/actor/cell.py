@@ -73,7 +73,7 @@ class Cell(ActorContext):
         self.living: dict[str, Cell] = {}
         """The children by name, oldest first."""
         self._awaits_children = False
-        """It does nothing but wait until they have stopped."""
+        """True while the actor only waits for its children to stop."""
         self._names = 0
         self._factory = factory
         self._actor: Actor[Any] | None = None
@@ -82,7 +82,7 @@ class Cell(ActorContext):
         self._history = RestartHistory()
         self._backoff_s = 0.0
         self._failure: Exception | None = None
-        """Why it is being stopped, if it failed."""
+        """The error for which the actor is being stopped, if any."""
         self._current: Any = NOTHING
         """The message or ask that is being handled, until it is put aside."""
         self._notices: deque[Terminated | Exception] = deque()

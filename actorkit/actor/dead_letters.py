@@ -15,9 +15,9 @@ class Reason(Enum):
     """Reasons why a message reached nobody."""
 
     STOPPED = "stopped"
-    """Its receiver had stopped, or stopped before the message's turn."""
+    """The receiver stopped before it could handle the message."""
     STASH_FULL = "stash-full"
-    """Its receiver wanted to put it aside and could not."""
+    """The receiver wanted to stash the message, and its stash was full."""
 
 
 class DeadLetter(NamedTuple):

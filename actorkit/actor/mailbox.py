@@ -79,7 +79,7 @@ class Mailbox:
         self.ended: asyncio.Future[Exception | None] = self.loop.create_future()
         """Done when the actor has stopped: with the failure because of which it was, if there was one."""
         self.has_expired = False
-        """There may be asks that have ended at their deadline and only take up room."""
+        """True if the mailbox may hold asks that are past their deadline and only take up room."""
         self.capacity = capacity
         """0 once it is closed: the one comparison of the hot path then covers that, too."""
         self.closed = False

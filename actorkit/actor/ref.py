@@ -33,7 +33,7 @@ class ActorRef(Generic[M]):
 
     path: ActorPath
     mailbox: Mailbox
-    """For the runtime, not for applications."""
+    """The actor's mailbox: for the runtime, not for applications."""
 
     def __init__(self, mailbox: Mailbox) -> None:
         self.path = mailbox.path
@@ -59,7 +59,7 @@ class ActorRef(Generic[M]):
             mailbox.bury(message, Reason.STOPPED)
 
     def send(self, message: M, *, deadline_s: float) -> Coroutine[Any, Any, None]:
-        """Like ``tell``, but waits up to ``deadline_s`` seconds for room, in the order of arrival.
+        """Sends like ``tell``, but waits up to ``deadline_s`` seconds for room, in the order of arrival.
 
         Returns when the message stands in the mailbox. Raises ``Overloaded`` if there was no room in time or too many
         wait for it, ``ActorStopped`` if the actor has stopped (then it is a dead letter, too): if it raises one of

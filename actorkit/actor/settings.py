@@ -30,11 +30,11 @@ class ActorSettings:
     """Messages that one actor handles before the loop serves others. Higher: less overhead, later everybody else."""
 
     handler_limit_s: float | None = None
-    """How long an ``async`` handler may run before it is cancelled and counts as failed. A handler that suppresses
+    """The time that an ``async`` handler may run before it is cancelled and counts as failed. A handler that suppresses
     its cancellation goes on, and its actor waits for it. Plain handlers cannot be interrupted."""
 
     dead_letters_kept: int = 128
     """The newest dead letters kept for looking at, with their messages."""
 
     supervision: SupervisionStrategy = field(default_factory=SupervisionStrategy)
-    """How failures of top-level actors are treated, which have no parent of the application's own."""
+    """The strategy for failures of top-level actors, which have no parent of the application's own."""

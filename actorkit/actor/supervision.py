@@ -65,7 +65,7 @@ class SupervisionStrategy:
 
     restarts_max: int = 10
     window_s: float = 60.0
-    """At most ``restarts_max`` restarts within any ``window_s`` seconds."""
+    """The sliding window within which at most ``restarts_max`` restarts are allowed."""
     exhausted: Directive = Directive.STOP
     """The directive when the budget is used up: STOP or ESCALATE."""
 
@@ -89,9 +89,9 @@ class Ruling(NamedTuple):
 
     directive: Directive
     delay_s: float
-    """Before the restart; 0 for the other directives."""
+    """The wait before the restart; 0 for the other directives."""
     history: RestartHistory
-    """To be passed in at the next failure."""
+    """The restarts so far, to be passed in at the next failure."""
 
 
 def supervise(

@@ -28,7 +28,7 @@ class Timer:
         self.interval_s = interval_s
         self.message = message
         self.waiting = False
-        """It stands in the mailbox."""
+        """True while the fired timer waits in the mailbox."""
         self.handle: asyncio.TimerHandle | None = None
 
     def taken(self) -> Any:

@@ -143,7 +143,7 @@ def top(journal: str, once: bool, every_s: float) -> None:
 
 
 _Look = dict[str, tuple[MemberView, dict[str, float]]]
-"""By incarnation: the member, and its metrics by name, those with labels added up."""
+"""Members by incarnation, each with its metrics by name; those with labels are added up."""
 
 
 async def _look(store: Store, session: aiohttp.ClientSession) -> _Look:
@@ -153,7 +153,7 @@ async def _look(store: Store, session: aiohttp.ClientSession) -> _Look:
 
 
 async def _metrics(session: aiohttp.ClientSession, member: MemberView) -> dict[str, float]:
-    """None where it has no operations port, or does not answer."""
+    """Fetches a member's metrics; empty if it has no operations port, or does not answer."""
     if not member.operations:
         return {}
     try:

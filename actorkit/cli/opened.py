@@ -43,7 +43,7 @@ as_json = click.option("--json", "as_json", is_flag=True, help="For programs: JS
 
 
 def table_of(*columns: str) -> Table:
-    """Where there is no room for a cell it has more lines: ids are copied from it, and reasons are read."""
+    """Makes a table that wraps long cells instead of cutting them: people copy ids from it, and read reasons."""
     return Table(*(Column(name, overflow="fold") for name in columns))
 
 

@@ -32,7 +32,7 @@ _name = click.argument("name")
 _version = click.option("--version", type=int, help="Else the newest.")
 _LOOK_S = 0.25
 _STILL_S = 30.0
-"""After so long without progress nobody seems to be at it."""
+"""The time without progress after which nobody seems to be filling a projection."""
 
 
 def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
@@ -218,7 +218,7 @@ async def _set(engine: Any, kept: Any, name: str, version: int | None, **values:
 
 
 async def _tables(db: Any, kept: Any, name: str, version: int) -> list[Any]:
-    """Those of one version, as they are created."""
+    """The SQL tables of one version of a projection, under the names that they were created with."""
     import sqlalchemy as sa
 
     tables = sa.select(kept.STATE.c.tables).where(kept.STATE.c.name == name, kept.STATE.c.version == version)

@@ -43,7 +43,7 @@ class Messenger(Protocol):
 
     @property
     def address(self) -> str:
-        """Where this process is reached; empty: nowhere."""
+        """The address at which this process is reached; empty: it has none."""
         ...
 
     def register(self, message_type: type[M], receive: Callable[[Any, M], None]) -> None: ...
@@ -57,11 +57,11 @@ class ShardOwner(Protocol):
     """The shards that this node owns as a member."""
 
     def confirmed(self) -> None:
-        """This node is a member, and what it owns is its own for another while."""
+        """Notes that this node is still a member, and keeps its shards for another while."""
         ...
 
     def excluded(self) -> None:
-        """Nothing is owned here any more, and nothing in memory counts."""
+        """Gives up all shards, and discards their state in memory."""
         ...
 
 
@@ -102,12 +102,12 @@ class Cluster:
         self._generation = store.generation
         self._leaving = False
         self._said_why = ""
-        """Why the store could not be told, as the log has it; empty once it has answered."""
+        """The logged reason why announcing failed; empty once the store has answered."""
         self._said_shared: dict[str, tuple[str, ...]] = {}
         self._stopped = False
         self._valid_until_s = float("-inf")
         self.changes: Counter[MemberChange] = Counter()
-        """For metrics: how often each kind of change has happened."""
+        """The number of changes of each kind, for metrics."""
         messenger.register(Look, lambda peer, look: self.look())
 
     def _born(self, node: NodeId) -> Membership:
@@ -126,7 +126,7 @@ class Cluster:
 
     @property
     def myself(self) -> Member:
-        """This node's own record."""
+        """The record of this node."""
         return self._core.myself
 
     @property
@@ -189,7 +189,7 @@ class Cluster:
             await self._changed.wait()
 
     def leave(self) -> None:
-        """From now on this node is leaving: placement gives it nothing any more. ``stop`` when all is handed over."""
+        """Marks this node as leaving, so that placement gives it no shards. Call ``stop`` when all are handed over."""
         self._leaving = True
         self._core.leave(self._clock.lease_s())
         self._tell()
@@ -235,7 +235,7 @@ class Cluster:
         return known
 
     def serves(self, shards: dict[int, int]) -> None:
-        """These shards take calls here, each since that epoch: for those who were not told."""
+        """Announces the shards that take calls here, each with its first epoch, for members that were not told."""
         self._core.serves(shards)
 
     def look(self) -> None:
@@ -300,7 +300,7 @@ class Cluster:
                 _log.error("cluster.address_shared", address=address, nodes=nodes, hint=_OWN_ADDRESS)
 
     def _begin_anew(self, why: str) -> None:
-        """This life has ended: nothing that rests on it counts any more."""
+        """Ends this life of the node, with all that rests on it, and joins as a new incarnation."""
         self._valid_until_s = float("-inf")
         node = self.myself.node
         self._departed[str(node)] = None
@@ -331,7 +331,7 @@ class Cluster:
             self._fatal(error)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Without it this node would not know who owns what: it must not have crashed."""
+        """Treats a crash of the membership task as fatal: without it this node would not know the owners of shards."""
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("cluster.crashed", exc_info=error)
             self._fatal(JournalFailed(f"membership crashed: {error!r}"))
@@ -342,7 +342,7 @@ class Cluster:
         self._send(self._connected)
 
     def _connect(self) -> None:
-        """Whoever is there has to be reached, before a call wants to go there."""
+        """Connects to the members that are not reached yet, before a call needs them."""
         self._send(member.address for member in self._core.members if not member.reachable)
 
     def _send(self, addresses: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ __all__ = ["Member", "MemberChange", "Status", "changes"]
 
 
 class Status(IntEnum):
-    """Where a member stands in its life. It only goes forward; the end is that the store has it no more."""
+    """The stage of a member's life. It only goes forward; the end is that the store has it no more."""
 
     JOINING = 0
     """Does not reach all the others yet, and owns nothing."""
@@ -27,7 +27,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
     node: NodeId
     address: str
-    """Where the others reach it: ``host:port``. Empty: nowhere, since nobody else can open its journal."""
+    """The ``host:port`` at which others reach it. Empty: it has none, since nobody else can open its journal."""
     status: Status = Status.JOINING
     owns: bool = True
     """False: it owns no shards, and only asks."""
@@ -51,13 +51,13 @@ class MemberChange(Enum):
     JOINED = "joined"
     UP = "up"
     UNREACHABLE = "unreachable"
-    """There is no connection to it. It owns what it owned, until it is gone."""
+    """The member has no connection to this node. It keeps its shards until it is gone."""
     REACHABLE = "reachable"
     LEAVING = "leaving"
     GONE = "gone"
-    """It has left, or has stood still for as long as a lease lasts. This life of it never comes back."""
+    """The member has left, or has stood still for as long as a lease lasts. This life of it never comes back."""
     EXCLUDED = "excluded"
-    """This node was a member no more. It forgets what it has in memory, and joins again."""
+    """The node itself has lost its membership. It discards its state in memory, and joins again."""
 
 
 def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[MemberChange, Member]]:

@@ -43,7 +43,7 @@ from actorkit.journal.protocols import MemberStore, Presence
 __all__ = ["Announcement", "Membership", "present_members"]
 
 _SOON_S: Final = 0.25
-"""How often a node announces itself while it joins, or while somebody cannot be reached."""
+"""The interval between announcements while a node joins, or while a member cannot be reached."""
 _AT_ONCE_S: Final = 0.01
 """The shortest time between two announcements: several reasons for one are one."""
 
@@ -52,7 +52,7 @@ _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
 
 
 async def present_members(store: MemberStore) -> list[tuple[Presence, Member]]:
-    """Those that the store has, for somebody who is none; without those whose record this release cannot read."""
+    """Reads the members from the store without joining; leaves out records that this release cannot read."""
     found: list[tuple[Presence, Member]] = []
     for presence in await store.announce("", b""):
         with suppress(msgspec.MsgspecError):
@@ -116,7 +116,7 @@ class Membership:
         """Something has changed since the last announcement was made."""
         self._told = Status.JOINING
         self.over: str | None = None
-        """Why this life has ended; ``None``: it goes on."""
+        """The reason why this life has ended; ``None``: it goes on."""
 
     # ---------------------------------------------------------------------------------------------------------- facts
 
@@ -164,13 +164,13 @@ class Membership:
 
     @property
     def wake_s(self) -> float:
-        """When ``announcement`` is due."""
+        """The time at which ``announcement`` is due."""
         return max(self._wake_s, self._asked_s + _AT_ONCE_S)
 
     # --------------------------------------------------------------------------------------------------------- inputs
 
     def connected(self, address: str) -> None:
-        """There is a connection to that address."""
+        """Notes a connection to that address."""
         self._connected.add(address)
         self._look_around()
 
@@ -182,11 +182,11 @@ class Membership:
             self.look(now_s)
 
     def serves(self, shards: dict[int, int]) -> None:
-        """These shards take calls here, each since that epoch. Others read it with the next announcement."""
+        """Notes the shards that take calls here, each with its first epoch, for the next announcement."""
         self._shards = shards
 
     def leave(self, now_s: float) -> None:
-        """It is to own nothing any more. What is not up yet never will be."""
+        """Marks this node as leaving: it is to own no shards, and never comes up if it is still joining."""
         self.myself = msgspec.structs.replace(self.myself, status=Status.LEAVING)
         self.look(now_s)
 
@@ -246,11 +246,11 @@ class Membership:
 
     @property
     def _unheard_s(self) -> float:
-        """How much of the time before the last question does not count, since the store was away."""
+        """The time before the last announcement that does not count, since the store was away."""
         return max(0.0, self._asked_s - self._heard_s - self._settings.lease_s / 2)
 
     def _look_around(self) -> None:
-        """Whom there is a connection to."""
+        """Updates which members are reachable, from the open connections."""
         for other in self._others.values():
             reachable = other.member.address in self._connected
             if other.member.reachable != reachable:

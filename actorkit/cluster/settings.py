@@ -8,19 +8,20 @@ __all__ = ["ClusterSettings"]
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How soon nodes notice that one is gone. All nodes have the same."""
+    """Settings that decide how soon nodes notice that one is gone. All nodes have the same."""
 
     lease_s: float = 3.0
     """A node that has not announced itself for so long is gone, and others take its shards. Shorter: quicker take-over
     after a crash, and less patience with a process that pauses."""
 
     announce_s: float = 1.0
-    """How often a node announces itself in the store; at most a third of ``lease_s``, so that two may fail. One small
-    write each time."""
+    """The interval between a node's announcements in the store; at most a third of ``lease_s``, so that two may fail.
+    One small write each time."""
 
     clock_rate_error: float = 0.05
-    """How much faster or slower than others' clocks ours may run: an owner counts its lease as shorter by this part."""
+    """The fraction by which our clock may run faster or slower than others: an owner counts its lease as that much
+    shorter."""
 
     patience_s: float = 1.5
-    """How long two nodes that both reach the store, but not each other, are given before one of them has to go. Longer:
+    """The time given to two nodes that both reach the store, but not each other, before one of them has to go. Longer:
     short interruptions move no shards, and calls between these two wait for longer."""

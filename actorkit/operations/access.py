@@ -1,4 +1,4 @@
-"""Who may ask for what: a token that follows from the journal's secret, and no pages of other sites.
+"""Access to the operations port: a token derived from the journal's secret, and no pages of other sites.
 
 Whoever can read the journal can do anything with it, so that is who operates its nodes: there is nothing to hand out.
 """

@@ -33,11 +33,11 @@ class MemberView(msgspec.Struct, frozen=True):
     incarnation: str
     """Another one after each restart."""
     http: str
-    """Where its clients reach it, if it has said so by the label ``http``."""
+    """The address for its clients, if it has given one in the label ``http``."""
     remoting: str
-    """Where the other nodes reach it."""
+    """The address at which other nodes reach it."""
     operations: str
-    """Where its operations port is; empty: it has none."""
+    """The address of its operations port; empty: it has none."""
     status: Standing
 
 

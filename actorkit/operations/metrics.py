@@ -69,7 +69,7 @@ _READ_MODEL: Final = {
     "refused_values": ("values_refused", "Values that do not fit the type that is declared here."),
     "adopted_shards": ("adopted", "Shards whose logs were read to the end after they were taken over."),
 }
-"""By the metric's name: the attribute that counts it, and what it is."""
+"""The read model's metrics by name: the attribute that counts each, and its help text."""
 
 
 class Measured(Protocol):
@@ -85,13 +85,13 @@ class Measured(Protocol):
 
 
 class NodeMetrics(Collector):
-    """Those of one node, once it has been started. For a registry: ``REGISTRY.register(NodeMetrics(system))``."""
+    """The metrics of one started node. For a registry: ``REGISTRY.register(NodeMetrics(system))``."""
 
     def __init__(self, node: Measured) -> None:
         self._node = node
 
     def describe(self) -> list[Metric]:
-        """Whoever registers this need not read everything for its names."""
+        """Describes nothing, so that a registry does not collect all metrics just to learn their names."""
         return []
 
     def collect(self) -> Iterator[Metric]:
@@ -116,7 +116,7 @@ def _gauge(name: str, help: str, value: float | Mapping[str, float], label: str 
 
 
 def _counter(name: str, help: str, value: float | Mapping[str, float], label: str = "") -> Metric:
-    """As ``_gauge``. The name gets its ``_total`` by itself."""
+    """Makes a counter, as ``_gauge`` makes a gauge. The name gets its ``_total`` by itself."""
     if not isinstance(value, Mapping):
         return CounterMetricFamily(f"actorkit_{name}", help, value=value)
     metric = CounterMetricFamily(f"actorkit_{name}", help, labels=(label,))

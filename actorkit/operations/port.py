@@ -62,7 +62,7 @@ class OperationsPort:
     def __init__(self, node: Operated) -> None:
         """The node's store is open."""
         self.node_is_started = False
-        """Until it is set, the port answers that the node is starting."""
+        """False while the port is to answer that the node is starting."""
         self._node = node
         self._token = operator_token(node.store.secret)
         self._draining: asyncio.Task[None] | None = None

@@ -1,4 +1,4 @@
-"""Which events a table or projection is told of, and where each of them comes from. Pure."""
+"""The events that a table or projection handles, and the origin of each. Pure."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Cause(msgspec.Struct, frozen=True, gc=False):
-    """Where an event comes from."""
+    """The origin of an event."""
 
     type: str
     """The entity's type."""
     entity: str
-    """Its id."""
+    """The entity's id."""
     version: int
     """The entity's, after the event."""
     time: datetime
     by: str
     """The command that has emitted it."""
     command: str
-    """That call's id."""
+    """The id of that call."""
     shard: int
     position: int
-    """In the shard's log. Later events of the shard have greater ones, and come later."""
+    """The event's position in the shard's log. Later events of the shard have greater ones, and come later."""
 
     @property
     def id(self) -> str:
@@ -117,9 +117,9 @@ class Sources:
         self.types: dict[str, EntityType] = {}
         self._handlers: dict[tuple[str, str], EventHandler] = {}
         self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], EventHandler]] = {}
-        """With what decodes an event in its current version, as most are."""
+        """The decoder and handler for each event in its current version, as most are."""
         self._prefixes: dict[str, tuple[str, ...]] = {}
-        """By event, how the streams begin that have it."""
+        """The prefixes of the streams that have an event, by its name."""
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
         for event, handler in handlers.items():
             having = [each for each in chosen if event in each.events]
@@ -162,7 +162,7 @@ class Sources:
 
 
 def cause_of(record: Recorded) -> Cause:
-    """Where a stored event comes from."""
+    """The origin of a stored event."""
     type, _, id = record.stream.partition("/")
     metadata, time = decode_metadata(record.metadata), datetime.fromtimestamp(record.time_us / 1e6, UTC)
     return Cause(type, id, record.sequence, time, metadata.handler, metadata.command_id, record.shard, record.position)

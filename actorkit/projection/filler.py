@@ -41,9 +41,9 @@ _log = structlog.get_logger("actorkit.projection")
 _CLAIM: Final = (LETTER.c.id, LETTER.c.shard, LETTER.c.stream, LETTER.c.sequence, LETTER.c.state, LETTER.c.time)
 """The columns that it takes to try an event again. (The event itself may be large.)"""
 _LOOK_S: Final = 1.0
-"""How often it is looked whether a person has said something; and after a failure of a database."""
+"""The interval between checks for an operator's orders, and the wait after a database has failed."""
 _ASK_S: Final = 0.25
-"""How often whoever waits for this process asks whether another one was quicker."""
+"""The interval at which a caller that waits for this process checks whether another one was quicker."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have taken.", ["projection"])
 _LAG = Gauge("actorkit_projection_lag_seconds", "How old the oldest event was that was taken last.", ["projection"])
@@ -51,36 +51,36 @@ _ASIDE = Gauge("actorkit_projection_put_aside", "Events that could not be taken,
 
 
 class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How projections are filled."""
+    """Settings for filling projections."""
 
     events_max: int = 2_000
     """Events in one transaction. More: fewer transactions, and rows that are locked for longer."""
 
     poll_s: float = 0.02
-    """How often it is looked whether something new was stored."""
+    """The interval between checks for new events."""
 
     letters_max: int = 1_000
     """Events of one projection that were put aside. With so many it stops until there are fewer: it must be something
     else than these events."""
 
     again_s: float = 60.0
-    """After how long an event that was put aside is tried again."""
+    """The wait before an event that was put aside is tried again."""
 
     tell_at_once: int = 16
-    """How many entities' events an ``AtLeastOnce`` tells at the same time."""
+    """The number of entities whose events an ``AtLeastOnce`` tells at the same time."""
 
     tell_timeout_s: float = 30.0
-    """How long telling one may take. What has come meanwhile waits for it."""
+    """The time limit for telling one event. Events that have come meanwhile wait for it."""
 
 
 class EventSource(Protocol):
-    """Where events come from."""
+    """The store and the shards from which a filler reads events."""
 
     @property
     def store(self) -> Store: ...
 
     def shards(self) -> Sequence[int]:
-        """Those of which this process takes the events."""
+        """The shards whose events this process takes."""
         ...
 
     def mark(self) -> object:
@@ -98,16 +98,16 @@ class _Page(NamedTuple):
 
 
 class _Aside(NamedTuple):
-    """By entity, its first event that cannot be taken now."""
+    """Each entity's first event that cannot be taken now."""
 
     foreign: dict[str, FailedEvent]
-    """Only another release has a method for it."""
+    """Events for which only another release has a method."""
     behind: dict[str, FailedEvent]
     """One before it was put aside."""
 
 
 class _Behind(Exception):
-    """Why an event waits that is next."""
+    """The reason given for an event that has not failed itself, but waits behind an earlier one."""
 
 
 class Filler:
@@ -131,9 +131,9 @@ class Filler:
         self._foreign = frozenset[str]()
         """Events that only another release has methods for."""
         self._positions: dict[int, int] = {}
-        """By shard, where its log goes on; as far as that is known."""
+        """The position at which to go on reading each shard's log, where known."""
         self._shards: set[int] = set()
-        """Those that it has looked at last."""
+        """The shards that were looked at last."""
         self._ahead: asyncio.Task[list[_Page]] | None = None
         """Reads what comes next while a full transaction is stored."""
         self._next = 0
@@ -142,7 +142,7 @@ class Filler:
         """Somebody may have changed where it goes on."""
         self._mark: object = None
         self._mends = self._goes_on = False
-        """It is neither paused nor lost; and there is room for more that goes wrong."""
+        """``_mends``: the projection is neither paused nor lost. ``_goes_on``: it also has room for more failures."""
         self._lost = ""
         """Set: why it cannot go on before a person has done something."""
         self._has_looked = asyncio.Event()
@@ -215,7 +215,7 @@ class Filler:
         return {each.shard: each.head for each in await self._source.store.status() if each.head}
 
     async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
-        """Its cursors and what was put aside, asked once for all who want to know it at the same time."""
+        """Reads the cursors and the events put aside, once for all concurrent callers."""
         if self._asked is None or self._asked.done():
             self._asked = asyncio.create_task(self._ask())
         return await asyncio.shield(self._asked)
@@ -297,7 +297,7 @@ class Filler:
     # ----------------------------------------------------------------------------------------------------- going on
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Fills the projection until cancelled."""
         await self._again(self._look_around)
         try:
             async with asyncio.TaskGroup() as group:

@@ -79,12 +79,12 @@ WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
 
 _LOCKED_MAX_S: Final = 30.0
-"""How long SQLite waits for others who write."""
+"""The longest time that SQLite waits for other writers."""
 _PASSING: Final = frozenset({"08", "40", "53", "55", "57", "58", "XX"})
 """Classes of PostgreSQL's errors: connections, deadlocks, resources, locks, operators, the system."""
 _READ_ONLY: Final = "25006"
 _PASSING_IN_SQLITE: Final = frozenset({5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
-"""Its error codes: locks, memory, the disk, and a file that is none."""
+"""SQLite's codes of errors that may pass: locks, memory, the disk, and a file that is no database."""
 
 
 def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> Executable:
@@ -103,7 +103,7 @@ def _quoted(name: str) -> str:
 
 
 def engine_of(url: str) -> AsyncEngine:
-    """For the URLs that journals have, too. Raises ``ConfigurationError`` for a database that is not supported."""
+    """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
     scheme, separator, rest = url.partition("://")
     driver = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "postgres": "postgresql+asyncpg"}
     if not separator or scheme not in driver:
@@ -136,7 +136,7 @@ def is_passing(error: Exception) -> bool:
 
 
 async def has_projections(engine: AsyncEngine) -> bool:
-    """Without making a file for that."""
+    """True if the database holds projections. Creates no SQLite file to find out."""
     if engine.dialect.name == "sqlite" and not Path(engine.url.database or "").exists():  # noqa: ASYNC240 - at the start
         return False
     async with engine.connect() as db:

@@ -231,7 +231,7 @@ class _Statements(Output):
 
 
 class _Recipient(Output):
-    """Whom an ``AtLeastOnce`` tells: several at once, and each entity's events in their order."""
+    """The output of an ``AtLeastOnce``: tells several entities' events at once, and each entity's in order."""
 
     def __init__(self, telling: AtLeastOnce, at_once: int, patience_s: float) -> None:
         sources = Sources(type(telling), telling.handlers, telling.entities)

@@ -43,7 +43,7 @@ class Projection:
     entities: ClassVar[Sequence[type[Any]]]
     handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
-    """By the name under which they are shown."""
+    """The SQL tables, by the names under which they are shown."""
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int = 1, entities: Sequence[type[Any]] = (), **options: Any

@@ -59,7 +59,7 @@ class Projections:
         """``url`` is as a journal's. Raises ``ConfigurationError`` for another database, ``DeclarationError`` for
         events that no entity has."""
         self.engine = engine_of(url)
-        """For queries: ``async with projections.engine.connect() as db``."""
+        """The engine for queries: ``async with projections.engine.connect() as db``."""
         source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
         self._store = source.store if isinstance(events, str) else None
         """Open for this alone."""
@@ -114,8 +114,8 @@ class Projections:
             await self._store.close()
 
     def table(self, table: type[Table]) -> sa.Table:
-        """For queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program, also while that
-        is filled and another one is shown."""
+        """The SQL table for queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program,
+        also while that is filled and another one is shown."""
         (sql,) = self._output(table).tables.values()
         return sql
 

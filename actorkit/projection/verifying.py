@@ -53,7 +53,7 @@ async def verify_table(
     *,
     delay_max_s: float = 5.0,
 ) -> tuple[int, int, list[str]]:
-    """How many entities were compared, how many were left out, and what is wrong with which rows.
+    """Checks a table against the journal. Returns the numbers of entities compared and left out, and the faults.
 
     Those are left out of which an event is put aside; one that was dropped counts as if it had not happened. Shards of
     which the table lacks something that was there at the beginning, or in which something happens all the time, are

@@ -34,14 +34,14 @@ _UPDATES_MAX_BYTES: Final = 1 << 28
 """The most that one peer may send before it is taken. It is hardly more than the largest shard has."""
 
 _OVERHEAD_BYTES: Final = 40
-"""Of an update, besides its data, at most."""
+"""The most that an update takes besides its data."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Update]).decode
 
 
 class Send(msgspec.Struct, frozen=True):
-    """To be sent. Where that cannot be done, ``lost_contact`` is to be called."""
+    """A message to send. If that cannot be done, call ``lost_contact``."""
 
     address: str
     message: Message
@@ -70,13 +70,13 @@ class _PeerProgress:
 
     def __init__(self) -> None:
         self.has_answered = False
-        """It has said what it has."""
+        """True once the peer has sent its digest."""
         self.asked_s: float | None = None
-        """When it was asked that, unless it has answered."""
+        """The time at which the peer was asked for its digest, unless it has answered."""
         self.pending: dict[int, Version] = {}
         """Shards that it lacks something of, and how much of them it has."""
         self.number = 0
-        """Of the message that it has not heard yet; 0: none."""
+        """The number of the message that the peer has not acknowledged yet; 0: none."""
         self.sent_s = 0.0
         self.leaving = b""
         """The updates that are on their way there, and where the piece begins that was sent last."""
@@ -107,7 +107,7 @@ class AntiEntropy:
         self._news: set[int] = set()
         """Shards whose documents this node has changed since the last flush."""
         self._told: dict[int, Version] = {}
-        """By shard, how much of its document all peers were to be sent at the last flush."""
+        """The version of each shard's document that all peers were to be sent at the last flush."""
         self._wanted: dict[int, tuple[str, float]] = {}
         """Shards that a peer was asked for, and when."""
 
@@ -138,7 +138,7 @@ class AntiEntropy:
             self._wanted = {shard: asked for shard, asked in self._wanted.items() if asked[0] != address}
 
     def connected(self, address: str, now_s: float) -> list[Effect]:
-        """There is a new connection to it."""
+        """Starts over with a peer to which there is a new connection."""
         self.lost_contact(address)
         return [self._ask(address, now_s)] if address in self._peers else []
 
@@ -163,7 +163,7 @@ class AntiEntropy:
     # --------------------------------------------------------------------------------------------------------- sending
 
     def changed(self, shard: int) -> None:
-        """This node has changed its document of the shard."""
+        """Notes that this node has changed its document of the shard."""
         self._news.add(shard)
 
     def flush(self, now_s: float) -> list[Effect]:
@@ -193,7 +193,7 @@ class AntiEntropy:
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
     def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
-        """As many updates as fit, or a single one that is larger."""
+        """Encodes updates that the peer lacks: as many as fit, or a single larger one."""
         updates: list[Update] = []
         size = 0
         while peer.pending:

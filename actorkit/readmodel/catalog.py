@@ -25,7 +25,7 @@ class _Claim(NamedTuple):
 
     version: Version
     fresh_s: float
-    """What that of the shard will be once it is here."""
+    """The shard's ``fresh_s`` once this version is here."""
     heard_s: float
 
 
@@ -64,21 +64,21 @@ class Catalog:
 
     @property
     def documents(self) -> int:
-        """Of how many shards there is a document."""
+        """The number of shards with a document."""
         return sum(shard.document is not None for shard in self._shards)
 
     @property
     def uncovered(self) -> int:
-        """Of how many shards there is none."""
+        """The number of shards without a document."""
         return self.shards - self.documents
 
     @property
     def keys(self) -> int:
-        """Of all shards, deleted ones included."""
+        """The number of keys in all shards, deleted ones included."""
         return sum(len(shard.entries) for shard in self._shards)
 
     def version(self, shard: int) -> Version:
-        """Of the newest document; ``NOTHING`` where there is none."""
+        """The version of the shard's newest document; ``NOTHING`` where there is none."""
         return self._shards[shard].version
 
     def written_here(self, shard: int) -> Document | None:
@@ -94,8 +94,8 @@ class Catalog:
     # -------------------------------------------------------------------------------------------------------- changing
 
     def begin(self, shard: int, epoch: int, position: int) -> bool:
-        """This node writes the shard's document from now on: its log is known up to the position. False: that of a
-        newer activation is known already."""
+        """Begins this node's document of a shard whose log is known up to the position. False: a document of this or a
+        later epoch is known already."""
         known = self._shards[shard]
         if known.version.epoch >= epoch:
             return False

@@ -61,9 +61,9 @@ class CatchingUp:
         self._loop = asyncio.get_running_loop()
         self._shards: dict[int, _TakenOver] = {}
         self._streams: dict[str, object] = {}
-        """With a mark for each wish to have it read: a later one is not met by a reading that began before it."""
+        """The streams to read, each with a mark of its latest request, which an earlier read does not satisfy."""
         self._read_to: dict[int, int] = {}
-        """By shard, up to where its log was read."""
+        """The position up to which each shard's log was read."""
         self._has_failed = False
         self._task: asyncio.Task[None] | None = None
 
@@ -114,7 +114,7 @@ class CatchingUp:
             self._task = None
 
     async def _try(self, reading: Awaitable[None]) -> None:
-        """What cannot be read holds up nothing else, and is tried again."""
+        """Awaits a read. One that fails holds up no other, and is tried again."""
         try:
             await reading
         except JournalFailed:

@@ -18,7 +18,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
-        """By key the number of its last change, the newest last."""
+        """The number of each key's last change, the newest last."""
         self.newest = 0
         self.closed = False
         self._sleepers: set[Callable[[], None]] = set()
@@ -32,7 +32,7 @@ class ChangeLog:
             self._wake()
 
     def number(self, key: str) -> int:
-        """Of the key's last change; 0: none."""
+        """The number of the key's last change; 0: none."""
         return self._numbers.get(key, 0)
 
     def since(self, number: int) -> list[str]:
@@ -57,7 +57,7 @@ class ChangeLog:
         self._sleepers.discard(wake)
 
     def close(self) -> None:
-        """There will be no more changes."""
+        """Ends the log, and wakes its readers."""
         self.closed = True
         self._wake()
 

@@ -31,7 +31,7 @@ class Derived(Generic[V, T]):
         weakref.finalize(self, values.unwatch, forget)
 
     def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
-        """Of each of these entries, in their order, which are to be those that the view shows at the moment."""
+        """The derived value of each entry, in order. The entries must be ones that the view shows at the moment."""
         kept = self._kept
         try:
             return [kept[key] for key in entries]

@@ -40,7 +40,7 @@ _REPLACED_PER_KEY: Final = 2
 
 
 class Version(NamedTuple):
-    """How far a shard's document is known: the greater one is newer."""
+    """The version of a shard's document: the greater one is newer."""
 
     epoch: int
     rotation: int
@@ -61,7 +61,7 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     """The clock that it builds on: who has less than that cannot use it."""
     last: int
     data: bytes
-    """In Yjs's format."""
+    """The update in Yjs's format."""
 
 
 class Copy:

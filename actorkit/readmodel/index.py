@@ -46,7 +46,7 @@ _NO_KEYS: Final = Keys()
 
 
 class _KeysInRange:
-    """Those keys whose value lies in a range."""
+    """The keys whose value lies in a range."""
 
     __slots__ = ("_first", "_last", "_pairs", "_range", "_values")
 

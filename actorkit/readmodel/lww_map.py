@@ -45,11 +45,11 @@ class LwwMap(Generic[V]):
     ) -> None:
         """``waiting_max``: who may wait for versions at once; ``subscribers_max``: who may follow the changes."""
         self.view_version = view_version
-        """Of what this program publishes; what others publish may have another one."""
+        """The view version that this program publishes; other nodes may publish another."""
         self._entries: dict[str, Entry[V]] = {}
         self._stamps: dict[str, int] = {}
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
-        """By key, who waits and for which version."""
+        """The waiters for each key, with the versions that they wait for."""
         self._waiting_count = 0
         self._waiting_max = waiting_max
         self.entries: Mapping[str, Entry[V]] = MappingProxyType(self._entries)
@@ -134,7 +134,7 @@ class LwwMap(Generic[V]):
         self._subscribers -= 1
 
     def close(self) -> None:
-        """There will be no more changes."""
+        """Tells the map's followers that there will be no more changes."""
         self._closed = True
         if self._log is not None:
             self._log.close()

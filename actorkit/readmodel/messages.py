@@ -19,7 +19,7 @@ class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel
 
     generation: int
     asked_s: float
-    """By the sender's clock: the answer gives it back."""
+    """The time of asking, by the sender's clock: the answer gives it back."""
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -34,7 +34,7 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def version(self) -> Version:
-        """Of the document."""
+        """The document's version."""
         return Version(self.epoch, self.rotation, self.clock)
 
 
@@ -54,7 +54,7 @@ class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updat
     generation: int
     number: int
     begin: int
-    """How many bytes came before."""
+    """The number of bytes in earlier pieces."""
     data: bytes
     more: bool
     """Another piece follows."""
@@ -67,7 +67,7 @@ class Want(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-want"):
     heard: int
     """The number of the last ``Updates``; 0: none."""
     known: dict[int, Version]
-    """By shard, how much the sender has of what it wants."""
+    """The sender's version of each shard that it wants."""
 
 
 Message: TypeAlias = DigestRequest | Digest | Updates | Want

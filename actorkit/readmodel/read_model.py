@@ -53,7 +53,7 @@ class ReadModel:
         self._tables = Tables(self.counters)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
-        """For experts."""
+        """The exchange of values with other nodes; for experts."""
         self._started = False
         self._catching_up = CatchingUp(
             store,
@@ -83,7 +83,7 @@ class ReadModel:
         self._tables.add(entity_type)
 
     def replicate(self, messenger: Messenger, ownership: OwnedShards) -> None:
-        """From now on what others publish comes from them; all types have been added."""
+        """Sets up the exchange of published values with other nodes. Call it after all types have been added."""
         self.replicator = Replicator(
             messenger,
             ownership,
@@ -125,7 +125,7 @@ class ReadModel:
 
     @property
     def oldest_s(self) -> float:
-        """For how long, at most, something may have been committed elsewhere that is not shown here.
+        """The greatest possible age of a commit elsewhere that is not shown here.
 
         Infinite before it has been heard of.
         """
@@ -143,7 +143,7 @@ class ReadModel:
             self.replicator.published(shard, table.prefix + id, stamped(stamp, b"" if shown is None else shown.data))
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """This process owns the shard now, which others may have written before; its log ends at ``head``."""
+        """Catches up on a shard that this process has taken over from others; its log ends at ``head``."""
         self._catching_up.taken_over(shard, epoch, head)
 
     def _caught_up(self, shard: int, epoch: int, head: int) -> None:

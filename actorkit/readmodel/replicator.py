@@ -97,7 +97,7 @@ class Replicator:
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
-        """When it was computed, and what it was."""
+        """The cache of ``oldest_s``: the time at which it was computed, and its value."""
         self._say_again_s = float("-inf")
         self._tasks: list[asyncio.Task[None]] = []
         for message_type in (DigestRequest, Digest, Updates, Want):
@@ -131,13 +131,12 @@ class Replicator:
     # ------------------------------------------------------------------------------------------------------- this node
 
     def published(self, shard: int, key: str, data: bytes) -> None:
-        """This node has found out a new value by itself. Where its document has not begun yet, that will begin with
-        it."""
+        """Records a new value from this node. If the shard's document has not begun yet, it will begin with it."""
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
     def begin(self, shard: int, epoch: int, position: int) -> None:
-        """This node has taken the shard over under that epoch, and shows its log up to the position."""
+        """Begins the document of a shard taken over under that epoch, whose log is shown up to the position."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
 
@@ -146,7 +145,7 @@ class Replicator:
         return self._core.expects(shard)
 
     def oldest_s(self) -> float:
-        """For how long, at most, something may have been committed anywhere that is not shown here."""
+        """The greatest possible age of a commit anywhere that is not shown here."""
         now_s = self._clock.lease_s()
         if now_s - self._oldest[0] > _AGE_KEPT_S:
             self._oldest = now_s, self.catalog.oldest_s(now_s)

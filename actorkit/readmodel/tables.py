@@ -25,7 +25,7 @@ class ViewTable(NamedTuple):
     published: Published[Any, Any]
     values: LwwMap[Any]
     prefix: str
-    """Of its keys: ``type/view/``."""
+    """The prefix of its keys: ``type/view/``."""
 
 
 class Tables:
@@ -74,6 +74,6 @@ class Tables:
         table.values.put(id, stamp, shown)
 
     def close(self) -> None:
-        """Nothing changes any more: whoever follows a view gets to its end."""
+        """Closes all tables: the followers of each view come to its end."""
         for table in self._by_prefix.values():
             table.values.close()

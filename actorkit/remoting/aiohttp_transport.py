@@ -27,7 +27,7 @@ from actorkit.wire.frames import frame_max_bytes
 __all__ = ["PATH", "AiohttpTransport"]
 
 PATH: Final = "/actorkit/remoting"
-"""Where a node takes WebSockets of its peers."""
+"""The URL path at which a node accepts its peers' WebSockets."""
 
 _log = structlog.get_logger("actorkit.remoting")
 _http_log = logging.getLogger("actorkit.remoting.http")
@@ -87,7 +87,7 @@ class _Stranger(asyncio.Protocol):
         self._protocol.resume_writing()
 
     def upgraded(self) -> None:
-        """It has become a link, whose handshake has a deadline of its own; or it is gone."""
+        """Ends the deadline of a connection that is gone, or has become a link, whose handshake has its own."""
         self._strangers.end(self)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -111,7 +111,7 @@ class _Strangers:
         return _Stranger(self, self._server())
 
     def sender_of(self, request: web.BaseRequest) -> _Stranger | None:
-        """Whoever has sent a request; ``None``: the connection is lost."""
+        """The connection on which a request came; ``None``: it is lost."""
         return self._open.get(request.transport)
 
     def begin(self, stranger: _Stranger, source: str) -> bool:
@@ -271,4 +271,4 @@ def _host_of(transport: asyncio.BaseTransport) -> str:
 
 
 def _nothing() -> None:
-    """Whoever was connected to is limited by the size of frames alone."""
+    """Lifts no limit: an outgoing connection has none but the size of frames."""

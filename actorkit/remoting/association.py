@@ -46,7 +46,7 @@ Body = bytes | memoryview
 
 
 class AssociationState(Enum):
-    """How far a connection has come."""
+    """The stages of a connection."""
 
     GREETING = "greeting"
     MEETING = "meeting"
@@ -69,20 +69,20 @@ class Association:
         """``nonce`` is 32 unpredictable bytes of which nobody has heard before."""
         self.state = AssociationState.LISTENING
         self.why = ""
-        """Once it has ended: why."""
+        """The reason why the association has ended, once it has."""
         self.reason = ""
         """The other end's reason, where it has refused; one of ``RefusalReason``."""
         self.says_why = False
-        """It has ended with a frame that tells the other end so."""
+        """True if it has ended with a frame that tells the other end so."""
         self.peer: Peer | None = None
-        """Who is there; not to be believed before the state is ``JUDGING`` or ``OPEN``."""
+        """The node at the other end; not to be believed before the state is ``JUDGING`` or ``OPEN``."""
         self.incoming: Applicant | None = None
-        """Where the other end began: what arbitration goes by."""
+        """The facts that arbitration goes by, if the other end began the connection."""
         self.session = b""
         self.outgoing: list[bytes] = []
         """Frames to be sent, in this order. The owner takes them out."""
         self.refused: list[WireError] = []
-        """Why messages were dropped. The owner takes them out."""
+        """The errors for which messages were dropped. The owner takes them out."""
         self._local = local
         self._codec = codec
         self._settings = settings
@@ -172,7 +172,7 @@ class Association:
         return ()
 
     def prove(self) -> None:
-        """In ``MEETING``: goes on with the one who is there."""
+        """Sends this node's proof to the peer. Only in ``MEETING``."""
         assert self.state is AssociationState.MEETING
         assert self._secrets is not None
         self.state = AssociationState.PROVING
@@ -231,14 +231,14 @@ class Association:
         return ()
 
     def accept(self) -> None:
-        """In ``JUDGING``: lets the peer in."""
+        """Lets the peer in. Only in ``JUDGING``."""
         assert self.state is AssociationState.JUDGING
         assert self._secrets is not None
         self._say(FrameKind.ACCEPTED, encode(Accepted(self._secrets.proof_of("acceptor"))))
         self._open(ours="acceptor", theirs="initiator")
 
     def refuse(self, reason: str, why: str) -> None:
-        """Before it is open: tells the other end why not, and ends."""
+        """Tells the other end why it is refused, and ends. Only before ``OPEN``."""
         self.says_why = True
         self._say(FrameKind.REFUSAL, encode(Refusal(reason, why[:512])))
         self.end(f"refused: {why}")
@@ -267,7 +267,7 @@ class Association:
         self.end("this node stops")
 
     def end(self, why: str) -> None:
-        """It is over, whatever was going on. The first reason stays."""
+        """Ends the association, in any state. The first reason stays."""
         if self.state is not AssociationState.ENDED:
             self.state = AssociationState.ENDED
             self.why = why
@@ -290,7 +290,7 @@ class Association:
 
     @property
     def next_tick_s(self) -> float:
-        """When ``tick`` has something to do next, unless anything happens before."""
+        """The time at which ``tick`` has something to do next, unless anything happens before."""
         settings = self._settings
         if self.state is not AssociationState.OPEN:
             return self._began_s + settings.handshake_timeout_s
@@ -307,7 +307,7 @@ class Association:
         (AssociationState.OPEN, FrameKind.HEARTBEAT): _on_heartbeat,
         (AssociationState.OPEN, FrameKind.FAREWELL): _on_farewell,
     }
-    """Which frame may come in which state, and what it does."""
+    """The handler of each kind of frame that may come in each state."""
 
 
 _Handler = Callable[[Association, Body], Sequence[msgspec.Struct]]

@@ -17,7 +17,7 @@ __all__ = ["Connection", "ConnectionOwner"]
 
 
 class ConnectionOwner(Protocol):
-    """Whom a connection belongs to."""
+    """The owner of a connection, which decides about the peer and is told of each change."""
 
     def met(self, connection: Connection) -> None:
         """The other end has said who it is: ``association.prove`` or ``end``."""
@@ -28,7 +28,7 @@ class ConnectionOwner(Protocol):
         ...
 
     def opened(self, connection: Connection) -> None:
-        """It is open."""
+        """Notes that the connection is open."""
         ...
 
     def arrived(self, connection: Connection, messages: Sequence[msgspec.Struct]) -> None:
@@ -40,11 +40,11 @@ class ConnectionOwner(Protocol):
         ...
 
     def drain(self, connection: Connection) -> None:
-        """There is room for more frames."""
+        """Sends waiting messages, now that there is room for more frames."""
         ...
 
     def ended(self, connection: Connection) -> None:
-        """It is over. Told once; nothing comes after it."""
+        """Notes that the connection has ended. Called once, and last."""
         ...
 
 
@@ -152,7 +152,7 @@ class Connection:
         self.finish()
 
     def finish(self) -> None:
-        """After the association has ended: closes the link and tells the owner."""
+        """Closes the link and tells the owner, after the association has ended."""
         if self._ended:
             return
         self._ended = True

@@ -26,10 +26,10 @@ class RemotingCounters(msgspec.Struct):
     """A receiver of messages, or of events, raised an exception: a defect."""
     connected: int = 0
     reconnected: int = 0
-    """Of those, to addresses to which there had been a connection before."""
+    """Connections to addresses to which there had been one before."""
     disconnected: int = 0
     unreachable: int = 0
     handshakes_failed: int = 0
     """Connections that others began and that came to nothing."""
     connections_turned_away: int = 0
-    """By the limits on their rate and number."""
+    """Connections refused by the limits on their rate and number."""

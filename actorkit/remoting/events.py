@@ -14,13 +14,13 @@ class Peer(msgspec.Struct, frozen=True):
 
     node: NodeId
     address: str
-    """Its remoting address: where to send answers."""
+    """The peer's remoting address, to which answers go."""
     version: int = 1
     """The protocol version that this connection speaks."""
 
 
 class Connected(msgspec.Struct, frozen=True):
-    """There is a connection now. A node that answers at an address proves every other one of that address gone."""
+    """A connection has opened. A node that answers at an address proves every other one of that address gone."""
 
     node: NodeId
     address: str

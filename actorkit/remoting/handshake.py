@@ -73,7 +73,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     attempt: Annotated[int, msgspec.Meta(ge=0)] = 0
     """Numbers its attempts, so that a late one is told from a new one."""
     last_session: Digest = b""
-    """Its last session with this peer, which is over on its side."""
+    """The sender's last session with this peer, which is over on the sender's side."""
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
@@ -100,7 +100,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RefusalReason:
-    """Why a connection is refused, as a name that programs go by."""
+    """Reasons for refusing a connection, as names that programs go by."""
 
     VERSION = "no-common-version"
     ITSELF = "itself"
@@ -120,7 +120,7 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Local(msgspec.Struct, frozen=True, kw_only=True):
-    """This node, as it introduces itself."""
+    """The local node, as it introduces itself."""
 
     node: NodeId
     address: str

@@ -37,11 +37,11 @@ _log = structlog.get_logger("actorkit.remoting")
 
 
 class Upper(Protocol):
-    """Whom peering tells what comes."""
+    """The layer above peering, which gets its messages and events."""
 
     @property
     def receivers(self) -> Mapping[type[msgspec.Struct], Callable[[Peer, Any], None]]:
-        """Who takes messages of each declared type."""
+        """The receiver of each declared type of message."""
         ...
 
     @property
@@ -158,7 +158,7 @@ class Peering:
         return True
 
     def _sent_promptly(self, route: Route, payload: bytes) -> bool:
-        """Where calls come and go one at a time, a message does not wait for others that could go with it."""
+        """Sends a message without batching if calls come and go one at a time. False: it was not sent."""
         connection = self.open.get(route.address)
         if connection is None or not connection.prompt or not connection.writable_now:
             return False
@@ -166,14 +166,14 @@ class Peering:
         return True
 
     def at(self, address: str) -> Peer | None:
-        """Who is at the other end of the connection to that address, if there is one."""
+        """The peer connected at that address, if any."""
         connection = self.open.get(self._aliases.get(address, address))
         return None if connection is None else connection.association.peer
 
     # --------------------------------------------------------------------------------------------------------- routes
 
     def _route(self, address: str) -> Route | None:
-        """None: too many addresses are in use."""
+        """Finds or makes the route to an address; ``None``: too many addresses are in use."""
         address = self._aliases.get(address, address)
         route = self.routes.get(address)
         if route is None:

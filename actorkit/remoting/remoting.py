@@ -73,7 +73,7 @@ class Remoting:
         """True if a node that has the secret, and calls itself by this address, may connect."""
         self._codec = Codec(settings.wire)
         self.receivers: dict[type[msgspec.Struct], Callable[[Peer, Any], None]] = {}
-        """Who takes messages of each type; ``register`` adds to it."""
+        """The receiver of each type of message; ``register`` adds to it."""
         self._peering = Peering(local, transport, self._codec, randomness, settings, self)
         self._subscribers: list[Callable[[PeerEvent], None]] = []
 
@@ -113,7 +113,7 @@ class Remoting:
         return Overloaded(f"what waits for {address}, in bytes,", limit=int(settings.outbox_max_bytes * fill))
 
     def connected(self, address: str) -> Peer | None:
-        """Who is at the other end of the connection to an address, if there is one."""
+        """The peer connected at an address, if any."""
         return self._peering.at(address)
 
     @property

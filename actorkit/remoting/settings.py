@@ -29,18 +29,18 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     heard of: whatever waits for it is of no use any more."""
 
     connect_timeout_s: float = 3.0
-    """How long reaching a listening socket may take."""
+    """The time limit for reaching a listening socket."""
 
     handshake_timeout_s: float = 3.0
-    """How long a handshake may take; on the listening side from the first byte, or the lack of one, on."""
+    """The time limit for a handshake; on the listening side from the first byte, or the lack of one, on."""
 
     backoff_min_s: float = 0.05
-    """How long after the first failure the next attempt begins; each further one doubles it. While waiting, nothing is
-    accepted for that peer."""
+    """The wait after the first failed attempt; each further one doubles it. While waiting, nothing is accepted for that
+    peer."""
 
     backoff_max_s: float = 1.0
-    """At most so long between attempts; less a random part of up to a half, so that nodes do not knock in step.
-    A connection that has lasted this long makes the next wait the shortest one again."""
+    """The longest wait between attempts, less a random part of up to a half, so that nodes do not knock in step. A
+    connection that has lasted this long makes the next wait the shortest one again."""
 
     outbox_max_messages: int = 10_000
     """Messages that wait for one peer, because its connection is being made or does not take more. One more is not
@@ -68,4 +68,4 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """New connections per second from one host, in the long run; those beyond are closed at once."""
 
     connect_burst: int = 200
-    """And so many at once."""
+    """New connections that one host may make at once."""

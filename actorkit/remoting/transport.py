@@ -34,14 +34,14 @@ class Link(Protocol):
 
 
 class LinkHandler(Protocol):
-    """Whom a link tells what happens to it."""
+    """The receiver of a link's frames and events."""
 
     def received(self, frame: bytes) -> None:
         """A frame has come. After ``Link.close`` none does."""
         ...
 
     def writable(self) -> None:
-        """After ``send`` said False: there is room again."""
+        """Notes that there is room again, after ``send`` returned False."""
         ...
 
     def closed(self, why: str) -> None:
@@ -50,7 +50,7 @@ class LinkHandler(Protocol):
 
 
 class Acceptor(Protocol):
-    """Whom a listening transport asks about new connections."""
+    """The handler of a listening transport's new connections."""
 
     def admit(self, source: str) -> bool:
         """True if a connection from that host may be made at all. Asked before anything is read from it."""

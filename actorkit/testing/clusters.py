@@ -149,7 +149,7 @@ class SimulatedCluster:
         self.world.node(node).start()
 
     def partition(self, node: str) -> None:
-        """Nothing reaches the node and nothing leaves it, except to the store. Until ``heal``."""
+        """Cuts the node off from everything but the store, until ``heal``."""
         self.begin("partition", node)
 
     def begin(self, kind: str, node: str = "", *, intensity: float = 0.5) -> None:
@@ -173,7 +173,7 @@ class SimulatedCluster:
     # -------------------------------------------------------------------------------------------------------- checks
 
     def allow_errors(self, pattern: str) -> None:
-        """For what fails on purpose: logged errors in which this regular expression is found do not fail the test.
+        """Keeps logged errors that match this regular expression from failing the test: for failures on purpose.
 
         ``cluster.allow_errors(r"entity.handler_failed .*handler=reserve")``; see ``World.allow_errors``.
         """

@@ -49,7 +49,7 @@ class GoldenEvent(msgspec.Struct):
     payload: str
     """Hexadecimal."""
     reads_as: dict[str, dict[str, Any]]
-    """Its members, by the version of the class that read them: first its own, then those it was lifted to."""
+    """The event's members, by the version of the class that read them: first its own, then those it was lifted to."""
     ignored: list[str] = []
     """Members that programs no longer read, on purpose. Added by hand."""
 
@@ -59,7 +59,7 @@ class GoldenHistory(msgspec.Struct):
 
     events: list[GoldenEvent]
     state: dict[str, Any] | None
-    """What the state's members were afterwards."""
+    """The state's members after the events."""
 
 
 class GoldenFile(msgspec.Struct):

@@ -73,7 +73,7 @@ class DueSpec(StoreSpec):
         assert await due(store) == [Due(0, A, B, lane=True, at_us=101, tries=0, calls=calls)]
 
     async def test_an_append_is_told_whether_anything_waits_before_its_messages(self, store: Store) -> None:
-        """Where nothing does they are delivered at once: said wrongly, they would overtake others."""
+        """Messages with none before them are delivered at once: after a wrong answer they would overtake others."""
         assert await store.append([sending(0, b"1"), sending(1, b"2")]) == [
             Appended(1, first_in_lanes=True),
             Appended(2),

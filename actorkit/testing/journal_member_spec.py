@@ -70,7 +70,7 @@ class MemberSpec(StoreSpec):
         assert await store.append([some_append(1)]) == [Fenced(2)]
 
     async def test_a_member_that_comes_again_has_none_of_its_shards(self, store: Store) -> None:
-        """It is another life, which knows nothing of what the former one had."""
+        """A new life of a member knows nothing of the former one's shards."""
         await store.depart(OWNER)
         await store.announce("node-1#c", b"", joins=True)
         assert {status.owner for status in await store.status()} == {""}

@@ -74,7 +74,7 @@ class SharedSpec(StoreSpec):
             assert [[each.member for each in members] for members in left] == [[OWNER, "node-2#b", "node-3#c"]] * 2
 
     async def test_of_two_members_that_say_each_other_is_gone_one_stays(self, store: Store, other: Store) -> None:
-        """As they do when both have stood still, and go on at the same moment."""
+        """Members do so when both have stood still, and go on at the same moment."""
         for number in range(_ROUNDS):
             first, second = f"first-{number}", f"second-{number}"
             for name in (first, second):

@@ -17,19 +17,19 @@ __all__ = ["Deaths", "killed_everywhere"]
 
 
 class Deaths(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of a workflow that was killed everywhere: it has ended each time, and the check has held."""
+    """The report on a workflow that was killed everywhere: it has ended each time, and the check has held."""
 
     run: str
     boundaries: tuple[str, ...]
-    """What had happened last before each death."""
+    """The last thing that happened before each death."""
     twice: tuple[str, ...]
     """Functions marked with ``@step`` that have acted twice. Between an act and its record there is always room for a
     death, so these are all that have an outcome."""
     unkeyed: tuple[str, ...]
-    """Those of them where nobody could tell: they have not asked for ``step_key()``, or have acted again under another
-    one."""
+    """Functions in ``twice`` whose repetition nobody could recognise: they have not asked for ``step_key()``, or have
+    acted again under another one."""
     never: tuple[str, ...]
-    """Those that have acted in the run without a death, and not in some run with one."""
+    """Functions that have acted in the run without a death, and not in some run with one."""
 
     def __str__(self) -> str:
         keyed = [name for name in self.twice if name not in self.unkeyed]

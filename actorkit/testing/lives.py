@@ -41,13 +41,13 @@ _SHARDS: Final = 4
 _TRIES_MAX: Final = 1_000
 """Hours of one failure after the other."""
 _SETTLES_S: Final = 1.0
-"""What entities have sent each other has arrived so long after the run has ended."""
+"""The time after the end of a run within which messages between entities have arrived."""
 
 Part: TypeAlias = Callable[[ActorSystem], Awaitable[object]]
 
 
 class Story(msgspec.Struct, frozen=True, kw_only=True):
-    """What happens in each run."""
+    """The script that each run follows."""
 
     start: Call[Any]
     before: Part | None = None
@@ -62,17 +62,17 @@ class Story(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Acts:
-    """What functions marked with ``@step`` have done, each by its name and step key."""
+    """The record of the calls of functions marked with ``@step``, by name and step key."""
 
     def __init__(self) -> None:
         self.begun: Counter[tuple[str, str]] = Counter()
-        """How often each has begun."""
+        """The number of times that each step has begun."""
         self.asked_key: set[tuple[str, str]] = set()
-        """Those that have asked for their key."""
+        """The steps that have asked for their key."""
 
     @property
     def names(self) -> Counter[str]:
-        """How many steps each function was."""
+        """The number of steps of each function."""
         return Counter(name for name, _ in self.begun)
 
 
@@ -114,11 +114,11 @@ class Lives:
         self._life: asyncio.Future[bool]
         """True: all is over. False: the process has died."""
         self._counts = False
-        """From the start of the run to its end."""
+        """True from the start of the run to its end, while boundaries are counted."""
         self._has_begun = False
         self._is_alone = story.meanwhile is None
         self._note: RunNote | None = None
-        """What the table of runs says of it."""
+        """The run's entry in the table of runs."""
         self._changed: asyncio.Event
 
     def run(self) -> None:

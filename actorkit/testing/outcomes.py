@@ -66,7 +66,7 @@ class Expectations(Generic[A, S, E, R]):
     # ------------------------------------------------------------------------------------------------ expectations
 
     def emits(self, *expected: E | type[E]) -> Self:
-        """It emitted exactly these events, in this order: each given as a value, or as a class if any of it will do."""
+        """Expects exactly these events, in this order: each given as a value, or as a class if any of it will do."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         declared = self._before.entity_type.events
@@ -81,12 +81,12 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def emits_nothing(self) -> Self:
-        """It changed nothing."""
+        """Expects no events."""
         __tracebackhide__ = True
         return self.emits()
 
     def replies(self, expected: R | Callable[[R], object]) -> Self:
-        """Its reply is this value, or one for which this function is true."""
+        """Expects this reply, or one for which this function is true."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         reply: R = self._did.reply
@@ -98,8 +98,8 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def rejects(self, expected: type[Rejected] | str, /, **details: Any) -> Self:
-        """It was refused: by this class, by this code, or for a reason that contains this text; with these details,
-        among others. A refused call changes nothing."""
+        """Expects a refusal: of this class, with this code, or for a reason that contains this text; with these
+        details, among others. A refused call changes nothing."""
         __tracebackhide__ = True
         refusal = self._must_have_been_rejected()
         if isinstance(expected, str):
@@ -119,8 +119,8 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def fails(self, expected: type[Exception], text: str = "") -> Self:
-        """Its handler raised this exception, which is no refusal, and which contains the text. Its caller gets
-        ``HandlerFailed``, and nothing is changed."""
+        """Expects the handler to raise this exception, which is no refusal, and which contains the text. Its caller
+        gets ``HandlerFailed``, and nothing is changed."""
         __tracebackhide__ = True
         error = self._did.error
         if error is None:
@@ -139,7 +139,7 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def state_equals(self, expected: S) -> Self:
-        """This is the state that all events give."""
+        """Expects this state after all events."""
         __tracebackhide__ = True
         if expected != self._did.state:
             raise self._unlike(
@@ -161,7 +161,7 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def sends(self, *expected: Coroutine[Any, Any, object]) -> Self:
-        """It sent exactly these messages, in this order, as in ``.sends(to(Wallet, "bob").deposit(5))``."""
+        """Expects exactly these messages, in this order, as in ``.sends(to(Wallet, "bob").deposit(5))``."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         wanted = [expected_call(call, 'to(Wallet, "bob").deposit(5)') for call in expected]
@@ -171,7 +171,7 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def sends_nothing(self) -> Self:
-        """It sent no messages."""
+        """Expects no messages."""
         __tracebackhide__ = True
         return self.sends()
 
@@ -183,7 +183,7 @@ class Expectations(Generic[A, S, E, R]):
         after: timedelta | None = None,
         at: datetime | None = None,
     ) -> Self:
-        """It set the reminder of that name, as in
+        """Expects the reminder of that name to be set, as in
         ``.reminds("expire r1", lambda pool: pool.release("r1"), after=timedelta(minutes=15))``.
 
         What is not given may be anything. ``and_when_due`` lets it come due.
@@ -203,7 +203,7 @@ class Expectations(Generic[A, S, E, R]):
         raise self._unlike(f"expected the reminder:\n{indented(what)}\nit has set:\n{self._reminders()}")
 
     def forgets(self, name: str) -> Self:
-        """It took the reminder of that name back."""
+        """Expects the reminder of that name to be taken back."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         if not any(reminder.name == name and not reminder.at_us for reminder in self._did.reminded):

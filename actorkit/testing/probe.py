@@ -50,7 +50,7 @@ class Probe(Actor[Any]):
         return probe
 
     def answers(self, wanted: type[Any] | Any, *, with_: Any) -> Self:
-        """From now on an ask with a message of this class, or equal to this value, is answered.
+        """Sets the answer to asks with a message of this class, or equal to this value.
 
         ``with_`` is the answer, or an exception to be raised, or a function of the message that gives it. The newest
         answer that fits counts; without any, a probe answers ``None``.

@@ -39,7 +39,7 @@ from actorkit.workflow.run import Run, digest_of
 __all__ = ["replay_as_asked", "replayed_everywhere"]
 
 _HASH_SEEDS: Final = (1, 2, 3)
-"""Of the other processes. Two strings in a set stand in another order in one of them, most of the time."""
+"""The other processes' hash seeds. Two strings in a set most often have another order in one of them."""
 _PROCESS_MAX_S: Final = 120.0
 _codec: Final = entity_type_of(RunHistory).codec
 
@@ -49,13 +49,13 @@ class _Asked(msgspec.Struct, frozen=True):
 
     key: str
     digest: bytes
-    """Of its arguments."""
+    """The digest of the step's arguments."""
     text: str
     line: str
 
 
 class _Place(msgspec.Struct, frozen=True):
-    """Where the body is after one outcome."""
+    """The steps that the body asks for after one outcome."""
 
     after: str
     """The outcome; empty at the beginning."""
@@ -66,7 +66,7 @@ class _Place(msgspec.Struct, frozen=True):
 
 
 class _ReplayJob(msgspec.Struct, frozen=True):
-    """What another process is to replay."""
+    """A run for another process to replay."""
 
     path: list[str]
     module: str
@@ -121,7 +121,7 @@ def _compare(run: str, first: Sequence[_Place], again: Sequence[_Place], where: 
 
 
 def _shown(place: _Place, other: _Place) -> str:
-    """What is not in the other place, too."""
+    """Describes the steps that are asked for in this place and not in the other."""
     there = {(each.key, each.digest) for each in other.asked}
     asked = [each for each in place.asked if (each.key, each.digest) not in there]
     return "\n              ".join(f"{each.text}  {each.line}".rstrip() for each in asked) or "nothing"
@@ -151,7 +151,7 @@ class _Traced(Execution):
         return step
 
     def place(self, after: str) -> _Place:
-        """Where it is now."""
+        """The body's present place: the steps that it asks for, and its end if it has ended."""
         asked = [_Asked(step.key, step.digest, _text(step), self._lines[step.key]) for step in self.asked()]
         ending = self.ending
         if isinstance(ending, Returned):
@@ -186,7 +186,7 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
 
 
 def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began, list[StepOutcome]]]:
-    """What the body was told, from each beginning on: ``run.again`` makes a new one."""
+    """Yields each beginning with the outcomes that follow it: ``run.again`` makes a new one."""
     began: Began | None = None
     outcomes: list[StepOutcome] = []
     for event in (_codec.decode(*event) for event in events):
@@ -236,7 +236,7 @@ def _elsewhere(
 
 
 def replay_as_asked() -> None:
-    """What the other process does: reads its task, and writes where the body comes to."""
+    """Runs in the other process: reads its job, and writes the places that the body comes to."""
     task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=_ReplayJob)
     with redirect_stdout(sys.stderr):
         workflow = attrgetter(task.name)(_module(task))

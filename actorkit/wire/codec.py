@@ -69,7 +69,7 @@ class Codec:
         return self._types
 
     def declare(self, message_type: type[msgspec.Struct]) -> None:
-        """From now on messages of this type may come and go. Declaring one again changes nothing.
+        """Allows messages of this type to be sent and received. Declaring one again changes nothing.
 
         Raises ``DeclarationError`` for a type that is no message type, whose tag is taken, or that would admit
         anything.
@@ -166,8 +166,8 @@ class _Walk:
 
     def __init__(self) -> None:
         self._walker: Any = None
-        """For what is small: making one costs more than using it. ``None`` while what it was given was no MessagePack,
-        of which it would keep a part."""
+        """The walker that is reused for small inputs: making one costs more than using it. ``None`` after input that
+        was no MessagePack, of which it would keep a part."""
 
     def over(self, data: bytes | memoryview) -> None:
         """Raises ``FrameError`` unless the bytes are exactly one complete MessagePack value."""

@@ -90,7 +90,7 @@ def handshake_frame(kind: FrameKind, body: bytes) -> bytes:
 
 
 def open_handshake(frame: bytes) -> tuple[FrameKind, bytes]:
-    """Its kind and body. Raises ``FrameError``."""
+    """Returns the kind and body of a handshake frame. Raises ``FrameError``."""
     kind, version, counter = _prefix(frame)
     if version != 0 or counter != 0 or frame[_PREFIX_BYTES:HEADER_BYTES] != _NO_MAC:
         raise FrameError(f"a {kind.name} frame of version {version} came before the handshake was over")

@@ -82,7 +82,7 @@ class BodyLoop(BareLoop):
         self.on_clock: Callable[[], None] = _nothing
         """Called when the body looks at the time."""
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        """Those that have not ended, in the order in which they were made."""
+        """The tasks that have not ended, in the order in which they were made."""
         self._ready: deque[Scheduled] = deque()
         self._timers: list[tuple[int, int, Scheduled]] = []
         self._number = crc32(name.encode()) << 24
@@ -202,7 +202,7 @@ class BodyLoop(BareLoop):
         )
 
     def _has_no_life(self, *_: Any, **__: Any) -> Any:
-        """Whoever runs the body also ends it."""
+        """Refuses to manage the loop: only the runner of the body starts and ends it."""
         raise self.refusal("the loop's own life cycle", Reach.THREADS)
 
     run_forever = run_until_complete = stop = close = shutdown_asyncgens = shutdown_default_executor = _has_no_life

@@ -111,20 +111,20 @@ class Drive:
         """All signals that the body was told."""
         self._sent = 0
         self._chain = b""
-        """So many outcomes were given to the history."""
+        """The digest of the ``_sent`` outcomes that were given to the history."""
         self._stored = 0
-        """So many of them are stored."""
+        """The number of outcomes that are stored."""
         self._surely_new = 0
         """Steps that are begun after so many outcomes have surely not begun before."""
         self._hears_after = _NEVER
-        """After so many outcomes it is told signals, whatever may have begun before."""
+        """The number of outcomes after which the body is told signals, whatever may have begun before."""
         self._gated: deque[Step[Any]] = deque()
         """Steps that rest on what is not stored yet."""
         self._under_way = 0
         """Steps that have begun."""
         self._signals: list[PendingSignal] = []
         self._has_signals = False
-        """There may be more of them than are known here."""
+        """True if the history may have signals that are not known here."""
         self._asks = False
         """The history was asked for them."""
         self._saved_waits: tuple[tuple[str, bytes], ...] = ()
@@ -136,7 +136,7 @@ class Drive:
         self.tail = Tail(0, f"{shard.unbroken_since}.{runner.begun}", partial(runner.listening.changed, self._stream))
         """The parts that it has published and not stored."""
         self._said = 0
-        """So many parts the body has published, and the history knows them."""
+        """The number of parts that the body has published and the history knows."""
         self._timer: asyncio.TimerHandle | None = None
         self._runs = False
         """The body was told all that the journal has."""
@@ -392,7 +392,7 @@ class Drive:
         self._unsaved_bytes += len(outcome.reply)
 
     def _rest(self) -> None:
-        """Nothing is under way: it waits for a signal, or for its time."""
+        """Lets a run with no step under way wait for a signal or a timer."""
         next_us = self._execution.loop.next_timer_us
         waits = any(isinstance(step.work, Wait) for step in self._execution.open.values())
         if next_us is None and not waits:
@@ -638,7 +638,7 @@ class Drive:
             self._hold(f"what it ends with cannot be stored: {error}")
 
     def _hold(self, why: str) -> None:
-        """It cannot go on with this code: nothing is undone, and nothing new begins."""
+        """Holds a run that cannot go on with this code: nothing is undone, and nothing new begins."""
         _log.error("workflow.held", run=self._stream, why=why)
         self._leaving = True
         self._save(phase=Phase.HELD, why=why)

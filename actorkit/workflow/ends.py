@@ -32,13 +32,13 @@ _FOLLOWED_MAX: Final = 100_000
 
 
 class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-followed"):
-    """To the owner of its shard: the sender waits for the end of a run."""
+    """Tells the owner of a run's shard that the sender waits for the run's end."""
 
     stream: str
 
 
 class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-ended"):
-    """To whoever waits for it: a run has ended. One of the two is empty."""
+    """Tells a waiting node that a run has ended. Either the result or the refusal is empty."""
 
     stream: str
     result: bytes
@@ -65,9 +65,9 @@ class Ends(Follower):
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[asyncio.Future[tuple[bytes, bytes] | None], None]] = {}
-        """By stream: those who wait here."""
+        """The callers that wait here, by stream."""
         self._followed: dict[str, dict[str, None]] = {}
-        """By stream: the addresses of nodes where somebody waits."""
+        """The addresses of nodes with waiting callers, by stream."""
         messenger.register(RunFollowed, self._is_followed)
         messenger.register(RunEnded, lambda _, message: self._told(message.stream, message.result, message.refusal))
 

@@ -53,7 +53,7 @@ _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
 
 
 class Follower(ABC):
-    """Where a run can be awaited: outside of entities, and in the body of another run."""
+    """A context in which a run can be awaited: outside of entities, and in the body of another run."""
 
     @abstractmethod
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
@@ -84,7 +84,7 @@ class FunctionCall(msgspec.Struct, frozen=True):
     attempts: int | None = None
     timeout_s: float | None = None
     only_waits: bool = False
-    """It takes no part of what may run at the same time."""
+    """True if the call does not count against ``functions_max``."""
 
 
 Work: TypeAlias = Call[Any] | FunctionCall | Wait
@@ -126,13 +126,13 @@ class Step(Generic[T]):
         self.future = future
         """The future that the body awaits; cancelled where it does not wait any more."""
         self.rests_on = rests_on
-        """So many outcomes have to be stored before the step begins."""
+        """The number of outcomes that have to be stored before the step begins."""
         self.committed = False
-        """It begins only if it is stored that there is no way back."""
+        """True if the step begins only once the run's commit is stored."""
         self.outcome: StepOutcome | None = None
         self.value: T | None = None
         self.settled: asyncio.Future[None] | None = None
-        """For whoever waits for an outcome that the body does not wait for."""
+        """A future for awaiting an outcome that the body itself does not wait for."""
 
     @property
     def key(self) -> str:
@@ -199,19 +199,19 @@ class Returned(msgspec.Struct, frozen=True):
 
 
 class BodyRefused(msgspec.Struct, frozen=True):
-    """It has refused, was cancelled or has run out of time; what it had done is undone."""
+    """The body has refused, was cancelled or has run out of time; its steps are undone."""
 
     refusal: Rejected
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """It has raised what is no refusal: nothing is undone, and it goes on with the next release."""
+    """The body has raised an error that is no refusal: nothing is undone, and it goes on with the next release."""
 
     error: BaseException
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """It begins anew, with these arguments and a new history."""
+    """The run begins anew, with these arguments and a new history."""
 
     again: Any
 
@@ -239,9 +239,9 @@ class Execution(Follower):
         self.told = 0
         """The number of outcomes that it was told."""
         self.rests_on = 0
-        """So many of them have to be stored before anything new begins."""
+        """The number of outcomes that have to be stored before anything new begins."""
         self.committed = False
-        """There is no way back. What begins from then on needs that to be stored."""
+        """True once there is no way back. Steps that begin from then on need that to be stored."""
         self.committed_after = 0
         """The number of outcomes that it was told before that."""
         self.ending: Ending | None = None
@@ -259,7 +259,7 @@ class Execution(Follower):
         self._counts: dict[str, int] = {}
         self._undos: list[_Compensation] = []
         self._claim: _Compensation | None = None
-        """Whose step begins next."""
+        """The compensation for the step that begins next."""
         self._main: asyncio.Task[Any]
         self._closed = False
 

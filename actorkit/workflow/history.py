@@ -54,14 +54,14 @@ class Phase:
 
     RUNNING: Final = "running"
     WAITING: Final = "waiting"
-    """For a signal, or for its time: it is in nobody's memory."""
+    """The run waits for a signal or a timer, and is in no node's memory."""
     HELD: Final = "held"
     """The code has failed, or does not fit what has happened: it goes on with the next release, or ``retry``."""
     DONE: Final = "done"
     REFUSED: Final = "refused"
-    """It was refused or cancelled, and what it had done is undone."""
+    """The run was refused or cancelled, and its steps are undone."""
     STUCK: Final = "stuck"
-    """It was refused, and something that it had done could not be undone: for people."""
+    """The run was refused, and a step could not be undone: a person has to look at it."""
 
 
 class Late(Rejected, code="actorkit.run-late", remembered=False):
@@ -98,7 +98,7 @@ class Advance(msgspec.Struct, frozen=True):
     phase: str
     count: int = 0
     outcomes: bytes = b""
-    """So many outcomes, as a MessagePack array."""
+    """The ``count`` new outcomes, as a MessagePack array."""
     heard: tuple[int, ...] = ()
     """The signals among them."""
     committed: bool = False
@@ -108,14 +108,14 @@ class Advance(msgspec.Struct, frozen=True):
     tries: int = 0
     why: str = ""
     wake_us: int = 0
-    """When its next timer is due, of one that leaves memory; 0: it has none."""
+    """The time of the next timer of a run that leaves memory; 0: it has none."""
     result: bytes = b""
     refusal: bytes = b""
     not_undone: tuple[tuple[str, str], ...] = ()
     parts: tuple[bytes, ...] = ()
     """The parts that it has published."""
     said: int = 0
-    """So many of these by the body itself."""
+    """The number of these parts that the body itself has published."""
     again: Beginning | None = None
 
 
@@ -125,7 +125,7 @@ class Situation(msgspec.Struct, frozen=True):
     began_at: int
     """The sequence of the event that its history begins with."""
     version: int
-    """Of the entity."""
+    """The entity's version."""
     told: int
     chain: bytes
     """The digest of all outcomes."""
@@ -138,12 +138,12 @@ class Situation(msgspec.Struct, frozen=True):
 
 
 class RunStatus(msgspec.Struct, frozen=True):
-    """How far a run is."""
+    """The phase of a run, and the signals that it waits for."""
 
     phase: str
     """``running``, ``waiting``, ``held``, ``done``, ``refused`` or ``stuck``; empty: it was never started."""
     why: str
-    """Why it does not go on, or was refused; for people."""
+    """The reason why the run does not go on, or was refused; for people."""
     waits: dict[str, str]
     """The signals that it waits for, each with the digest of what it has to be about; that may be empty."""
 
@@ -164,16 +164,16 @@ class Told(Event):
     """The body was told something."""
 
     count: int
-    """So many outcomes; 0: it goes on in the next event."""
+    """The number of outcomes; 0: their bytes continue in the next event."""
     outcomes: bytes
 
 
 class Committed(Event):
-    """There is no way back."""
+    """The run has committed: there is no way back."""
 
 
 class Superseded(Event):
-    """It is to begin anew, with other arguments, when it has ended."""
+    """The run is to begin anew, with other arguments, when it has ended."""
 
     version: int
     arguments: bytes
@@ -195,25 +195,25 @@ class Heard(Event):
 
 
 class Waits(Event):
-    """It waits for these signals."""
+    """The run waits for these signals."""
 
     signals: tuple[tuple[str, bytes], ...]
     rests: bool
-    """It does nothing else."""
+    """True if the run does nothing but wait."""
 
 
 class PartsPublished(Event, name="Published"):
-    """It has said something, before it has ended."""
+    """The run has published parts before its end."""
 
     first: int
     """The offset of the first part."""
     parts: tuple[bytes, ...]
     said: int
-    """So many of them by its body, which says them again when it is run again."""
+    """The number of parts from the body itself, which publishes them again when it is replayed."""
 
 
 class RunHeld(Event, name="Held"):
-    """It cannot go on with this code."""
+    """The run cannot go on with this code."""
 
     why: str
 
@@ -226,7 +226,7 @@ class NotUndone(Event):
 
 
 class Ended(Event):
-    """It has returned, or was refused."""
+    """The run has returned, or was refused."""
 
     result: bytes
     refusal: bytes
@@ -247,7 +247,7 @@ class RunState(State):
     published: int = 0
     said: int = 0
     next: Beginning | None = None
-    """Its next beginning, for when it has ended."""
+    """The next beginning, for when the run has ended."""
     result: bytes = b""
     refusal: bytes = b""
 
@@ -386,7 +386,7 @@ class RunHistory(
 
     @command
     def go_on(self) -> None:
-        """It is time for it to go on: a timer is due, or somebody wants a held run to be tried again."""
+        """Wakes the run: a timer is due, or somebody wants a held run to be tried again."""
         if self.state.phase and not self.state.is_over:
             self.context.note = RunNote(Phase.RUNNING, active=True)
 
@@ -400,7 +400,7 @@ class RunHistory(
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
-        """Its result and its refusal, one of which is empty; ``None``: it has not ended."""
+        """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
         state = self.state
         if not state.phase:
             raise Rejected("there is no run of this id")

@@ -27,7 +27,7 @@ __all__ = ["Listening"]
 _PAGE_MAX_BYTES: Final = 1 << 18
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
-"""So long is waited for something new before the listener asks again."""
+"""The longest wait for new parts before the listener asks again."""
 _AGAIN_S: Final = 0.1
 _PAGE_EVENTS: Final = 1_000
 
@@ -36,7 +36,7 @@ _codec: Final = entity_type_of(RunHistory).codec
 
 
 class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
-    """To the owner of its shard: what has a run said from this offset on?"""
+    """Asks the owner of a run's shard for the run's parts from this offset on."""
 
     number: int
     stream: str
@@ -78,7 +78,7 @@ class Listening:
         self._number = 0
         self._asked: dict[int, asyncio.Future[PartsTold]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], None]] = {}
-        """By stream: answers that wait for something new."""
+        """The answers that wait for new parts, by stream."""
         messenger.register(PartsAsked, self._is_asked)
         messenger.register(PartsTold, self._is_told)
 

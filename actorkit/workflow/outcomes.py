@@ -32,15 +32,15 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One thing that the body was told."""
 
     name: str
-    """Of the step: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
+    """The step's name: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
     number: int
     """Counts the steps of that name in the run, from 1."""
     digest: bytes
-    """Of the step's arguments."""
+    """The digest of the step's arguments."""
     at_us: int
     """The time that the body sees from then on, in microseconds since 1970 UTC."""
     reply: bytes = b""
-    """As MessagePack."""
+    """The step's reply, as MessagePack."""
     refusal: bytes = b""
     """Set: the step was refused."""
 

@@ -25,7 +25,7 @@ class Part(NamedTuple):
     """Something that a run has said. It takes the place of all that came before from its offset on."""
 
     offset: int
-    """From 0."""
+    """The part's number within its run, from 0."""
     value: Any
 
 
@@ -52,9 +52,9 @@ class Tail:
         self._source = ""
         """The step that publishes."""
         self._size = 0
-        """Of what it has said."""
+        """The bytes that this step has published."""
         self._begun = 0
-        """Its parts begin here."""
+        """The index in ``parts`` of this step's first part."""
         self._later: list[bytes] = []
         """The parts that the body has published meanwhile."""
 

@@ -25,7 +25,7 @@ _handlers: Final = entity_type_of(RunHistory).handlers
 
 @runtime_checkable
 class Listener(Protocol):
-    """Where runs can be listened to."""
+    """A context in which runs can be listened to."""
 
     def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
         """Yields what the run has said from that offset on, and what it says, until it has ended."""
@@ -109,7 +109,7 @@ class RunReference(Generic[P, R]):
         return self._call("cancel")
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
-        """How far it is."""
+        """Asks for the run's phase, and the signals that it waits for."""
         return self._call("status")
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:

@@ -74,11 +74,11 @@ class Runner:
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._looks_around = False
-        """While anything runs here."""
+        """True while ``_look_around`` is scheduled: as long as any run is under way here."""
         self._closed = False
 
     def start(self) -> None:
-        """From now on the runs of all shards that are served here go on."""
+        """Starts taking up the runs of all shards that are served here."""
         self.begin_task(self._take_up_active())
 
     def _look_around(self) -> None:
@@ -114,7 +114,7 @@ class Runner:
 
     @property
     def under_way(self) -> int:
-        """For metrics: the number of runs in memory."""
+        """The number of runs in memory, for metrics."""
         return len(self._drives)
 
     def tell(self, pid: PersistenceId, command: str) -> asyncio.Future[Any]:
@@ -129,7 +129,7 @@ class Runner:
         self._has_unread.set()
 
     def evicted(self, shard: Shard) -> None:
-        """Whoever has the shard next goes on with its runs."""
+        """Lets go of the shard's runs: its next owner goes on with them."""
         for drive in list(self._drives.values()):
             if drive.shard is shard:
                 drive.start_over()

@@ -8,7 +8,7 @@ __all__ = ["WorkflowSettings"]
 
 
 class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How this node runs workflows."""
+    """Settings for running workflows on this node."""
 
     runs_max: int = 10_000
     """Runs under way here at the same time; others wait in the journal. About 20 KiB each. Runs that only wait for a
@@ -18,7 +18,7 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Functions marked with ``@step`` that run here at the same time; others wait."""
 
     call_deadline_s: float = 10.0
-    """After this time without an answer, a step that calls an entity is asked for again, under the same key."""
+    """The wait for an entity's answer, after which the step calls it again under the same key."""
 
     retry_first_s: float = 0.02
     """A step that has failed is begun again after this time, which doubles each time."""

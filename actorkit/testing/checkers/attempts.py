@@ -1,4 +1,4 @@
-"""From what callers sent to what may have taken effect: the attempts under one idempotency key are one effect.
+"""Attempts and their effects: all attempts under one idempotency key are one effect.
 
 All attempts with one key get the answer of the one that was executed, whichever that was. So they are joined into one
 operation, which took effect between the first of them being sent and the first answer to any of them. This loses
@@ -33,7 +33,7 @@ class Effect(msgspec.Struct, frozen=True, eq=False):
     ended: tuple[int, int] | None
     """``None``: at any later time, or never."""
     optional: bool = False
-    """It may also not have happened at all, although it has an end."""
+    """True if it may not have happened at all, although it has an end."""
     attempts: int = 1
 
 

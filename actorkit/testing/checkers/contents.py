@@ -26,10 +26,10 @@ class Contents(msgspec.Struct, frozen=True):
 
     capabilities: Capabilities
     logs: dict[int, list[Recorded]]
-    """By shard, every record in the order in which reading the log gives it."""
+    """Each shard's records, in the order in which reading the log gives them."""
     status: dict[int, ShardStatus]
     streams: dict[str, list[Recorded]]
-    """By stream, its events in the order in which reading the stream gives them."""
+    """Each stream's events, in the order in which reading the stream gives them."""
     snapshots: dict[str, list[StoredSnapshot]] = {}
 
     def records(self, stream: str | None = None) -> list[Recorded]:

@@ -29,7 +29,7 @@ class HistoryError(ValueError):
     def __init__(self, line: int, why: str) -> None:
         super().__init__(line, why)
         self.line = line
-        """From 1."""
+        """The number of the line, from 1."""
         self.why = why
 
     def __str__(self) -> str:
@@ -40,7 +40,7 @@ class Outcome(enum.Enum):
     """The end of an operation for its caller."""
 
     REPLIED = "replied"
-    """With its reply: it has taken effect."""
+    """Answered with a reply: it has taken effect."""
     REJECTED = "rejected"
     """Refused by the actor: that is an answer too, and must have been right."""
     NOT_EXECUTED = "not_executed"
@@ -53,7 +53,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One call as its caller saw it."""
 
     number: int
-    """Its own within the history, from 1."""
+    """The operation's number within the history, from 1."""
     client: str
     """The caller: it does one thing after the other, unless it says otherwise by overlapping operations."""
     entity: str
@@ -165,7 +165,7 @@ def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
 
 
 def _wrong(operation: Operation, seen: set[int]) -> str | None:
-    """Why an operation that can be decoded makes no sense, or ``None``."""
+    """The reason why a decoded operation makes no sense, or ``None``."""
     if operation.number in seen:
         return f"operation {operation.number} was there before"
     if operation.completed_us is None:

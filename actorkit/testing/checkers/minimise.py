@@ -1,4 +1,4 @@
-"""From a wrong history to the few answers that contradict each other.
+"""Reduces a wrong history to the few answers that contradict each other.
 
 Leaving operations out of a wrong history until it is small would make a lie of it: without the release that explains
 it, a right answer looks wrong. So nothing is taken away that could explain anything. Instead, what was answered is

@@ -109,7 +109,7 @@ class _Search:
             self.useless |= changes_nothing(effect.operation, model) << n
         ends = [effect.ended for effect in self.ending if effect.ended is not None]
         self.candidates: list[list[int]] = [[] for _ in self.ending]
-        """For each number of answers passed: what had been sent before the next answer came, by the order of answers,
+        """The effects begun before the next answer came, for each number of answers passed; in the order of answers,
         which is most often the order of effects too."""
         for n, effect in enumerate(self.ending):
             for low in range(bisect_left(ends, effect.began), n + 1):
@@ -222,7 +222,7 @@ def _chosen(effects: Sequence[Effect], bits: int) -> Iterator[int]:
 
 
 def _older(endless: Sequence[Effect]) -> list[int]:
-    """For each effect the bit of the next older one that is equal to it; 0: there is none."""
+    """Gives, for each effect, the bit of the next older one that is equal to it; 0: there is none."""
     newest: dict[bytes, int] = {}
     older: list[int] = []
     for n, effect in enumerate(endless):

@@ -67,7 +67,7 @@ class _ClientAnswer(msgspec.Struct, frozen=True, array_like=True):
     target: str = ""
     why: str = ""
     limit: int = 0
-    """Of what was full, and when it is worth trying again."""
+    """The limit that an overload has reached; ``retry_after_s`` says when to try again."""
     retry_after_s: float = 0.0
 
 
@@ -88,7 +88,7 @@ class Door:
         """Calls that ended more than 100 ms of the process's running time after their deadline: there must be none."""
 
     def open(self, system: ActorSystem) -> None:
-        """From now on calls are taken."""
+        """Starts taking calls."""
         self._system = system
         self._network.listen(self._address, self._receive, process=self._process)
 

@@ -121,7 +121,7 @@ class Disk:
         return self._do(Write(method, args, options))
 
     def crash(self, keep: int) -> None:
-        """Of what was not synced the oldest ``keep`` writes are found again, and nothing else."""
+        """Loses the writes that were not synced, except for the oldest ``keep``."""
         del self._writes[self._synced + keep :]
         self.sync()
         self._replay()

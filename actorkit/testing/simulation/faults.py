@@ -27,7 +27,7 @@ class FaultKind(msgspec.Struct, frozen=True):
     intensity: str
     """The meaning of the intensity, from 0 to 1."""
     hits: str
-    """Whom it is aimed at: ``node``, ``store`` (or a node's way to it), ``links``."""
+    """The kind of target: ``node``, ``store`` (or a node's way to it), ``links``."""
     nodes_min: int = 1
     lasts_min_s: float = 0.02
     """The time that it lasts at least: what is rarely met needs time."""
@@ -92,7 +92,7 @@ class FaultPlan(msgspec.Struct, frozen=True):
 
     faults: tuple[Fault, ...] = ()
     heal_at_s: float = 0.0
-    """From then on nothing goes wrong any more, whatever the faults say."""
+    """The time from which nothing goes wrong any more, whatever the faults say."""
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)

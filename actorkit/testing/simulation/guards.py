@@ -67,7 +67,7 @@ class _Guarded(NamedTuple):
     names: tuple[str, ...]
     reach: Reach
     harmless_from: int = sys.maxsize
-    """With so many arguments they reach for nothing: ``time.gmtime(0)`` reads no clock."""
+    """The number of arguments from which a call is harmless: ``time.gmtime(0)`` reads no clock."""
 
 
 _GUARDED = (

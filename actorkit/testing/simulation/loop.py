@@ -177,7 +177,7 @@ class SimulatedLoop(BareLoop):
         return call
 
     def crash(self, process: Process) -> None:
-        """It ends now. What it had scheduled never runs, and neither does any code of its own that would clean up."""
+        """Ends the process at once. Neither its scheduled calls nor its clean-up code ever run."""
         if process.state is ProcessState.DEAD:
             return
         process.state = ProcessState.DEAD
@@ -190,7 +190,7 @@ class SimulatedLoop(BareLoop):
         heapify(self._timers)
 
     def pause(self, process: Process) -> None:
-        """It does nothing from now on, while its clocks go on; what it is sent and what comes due waits.
+        """Pauses the process while its clocks go on; its messages and timers wait.
 
         A process that is paused twice goes on when it was resumed twice.
         """
@@ -200,7 +200,7 @@ class SimulatedLoop(BareLoop):
             process.paused_since_s = self.now_s
 
     def resume(self, process: Process) -> None:
-        """It goes on with what has come meanwhile, in that order."""
+        """Resumes the process with the calls that have come meanwhile, in order."""
         process.holds -= 1
         if process.state is not ProcessState.PAUSED or process.holds > 0:
             return
@@ -276,7 +276,7 @@ class SimulatedLoop(BareLoop):
         return call
 
     def note_cancelled(self) -> None:
-        """For ``ScheduledCall``: one more that need not be kept."""
+        """Counts a cancelled ``ScheduledCall``, and drops cancelled timers once there are many."""
         self._cancelled += 1
         timers = self._timers
         if self._cancelled > _CANCELLED_KEPT and 2 * self._cancelled > len(timers):
@@ -368,7 +368,7 @@ class SimulatedLoop(BareLoop):
         return SimulationStuck(why, self.waiting())
 
     def _jump(self) -> None:
-        """Nothing can run now: on to the next timer."""
+        """Advances time to the next timer, when nothing can run now."""
         timers = self._timers
         while timers and timers[0][2].callback is None:
             heappop(timers)
@@ -430,7 +430,7 @@ class SimulatedLoop(BareLoop):
         self._generators.clear()
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """There is none."""
+        """Does nothing: there is no executor."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)

@@ -80,7 +80,7 @@ class Network:
     def listen(
         self, address: str, receive: Receive, *, process: Process | None = None, refused: Refused | None = None
     ) -> None:
-        """From now on messages to the address go to that process (the running one), until another one listens."""
+        """Delivers messages for the address to that process (by default the running one), until another listens."""
         self._listeners[address] = (process or self._loop.current, receive, refused)
 
     def send(self, source: str, target: str, message: bytes, *, connection: int = 0, may_repeat: bool = True) -> int:

@@ -63,10 +63,10 @@ class Node:
         """The newest one; it may be dead."""
         self.process.kill()
         self.system: ActorSystem | None = None
-        """While it is up: what runs there."""
+        """The system that runs on the node while it is up."""
         self.doors: list[Door] = []
         self.left = False
-        """It is stopping, or has stopped, in an orderly way."""
+        """True if the node is stopping, or has stopped, in an orderly way."""
 
     @property
     def up(self) -> bool:
@@ -123,7 +123,7 @@ class Node:
         self._ended(process, f"ends: {error}")
 
     def _ended(self, process: Process, why: str) -> None:
-        """It ends by itself, and is started again before long."""
+        """Crashes a process that has ended by itself, and schedules its restart."""
         if process is self.process and process.alive:
             self.crash(why)
             shortest_s, longest_s = self._settings.restart_s

@@ -70,7 +70,7 @@ class MachineClock:
         return true_s
 
     def set_rate(self, rate: float) -> None:
-        """From now on it runs this many times as fast as true time. Timers are then to be looked at anew."""
+        """Makes the clock run this many times as fast as true time. Timers must then be rescheduled."""
         self._rebase()
         self.rate = rate
 
@@ -84,7 +84,7 @@ class MachineClock:
         self._asleep = True
 
     def wake(self) -> None:
-        """It goes on. Timers are then to be looked at anew."""
+        """Lets the clock go on after sleep. Timers must then be rescheduled."""
         self._rebase()
         self._asleep = False
 
@@ -114,20 +114,20 @@ class Process:
         self.steps = 0
         """The number of its calls that have run."""
         self.at_step: tuple[int, Callable[[], None]] | None = None
-        """Once it has run so many calls, this is done, in place of the next one; it may crash or pause it."""
+        """A number of calls, and an action that runs in place of the next one; it may crash or pause the process."""
         self.deferred: deque[ScheduledCall] = deque()
         """The calls that came while it was paused, in order."""
         self.grave: list[Any] = []
         """Objects that a dead process holds: kept until the end, since Python runs cleaning-up code of what it throws
         away."""
         self.holds = 0
-        """For how many reasons it is paused."""
+        """The number of pauses that have not been resumed."""
         self.paused_since_s = 0.0
         self.paused_s = 0.0
         """The time for which it has been paused, all told."""
 
     def kill(self) -> None:
-        """For processes that have done nothing yet; others are crashed by their loop."""
+        """Ends a process that has done nothing yet; others are crashed by their loop."""
         self.state = ProcessState.DEAD
 
     @property

@@ -81,11 +81,11 @@ def _limited(seconds: float) -> Generator[None]:
 
 
 _stop: Event | None = None
-"""In a process that searches: set once no more seeds are to be run."""
+"""The signal to a searching process that no more seeds are to be run."""
 
 
 def _begin(path: list[str], stop: Event) -> None:
-    """In a new process."""
+    """Prepares a new searching process."""
     global _stop
     _stop = stop
     sys.path[:] = path

@@ -4,8 +4,8 @@ A request travels, waits for its turn if it writes, is written, synced and answe
 the seed, and at each step it may come to grief. What is acknowledged has been synced, unless ``StoreSettings.sync``
 says otherwise: that, ``fence``, ``expect`` and ``settle`` are there to check that the checkers notice.
 
-Every node has a ``StoreConnection`` of its own, which is what it takes for its ``Store``. A request that has left goes on
-by itself: cancelling the call that sent it, or killing the process, does not recall it.
+Every node has a ``StoreConnection`` of its own, which is what it takes for its ``Store``. A request that has left goes
+on by itself: cancelling the call that sent it, or killing the process, does not recall it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
     write_s: Span = (0.000_2, 0.002)
     sync_s: Span = (0.000_5, 0.008)
     timeout_s: float = 5.0
-    """After this a call without an answer fails at the caller, uncertain where it would have changed something."""
+    """The time after which an unanswered call fails at the caller; as uncertain, if it is a write."""
     append_timeout_s: float = 30.0
     """The same for appends, for which the group-commit writer has a time limit of its own."""
     payload_max_bytes: int = 1 << 20
@@ -65,7 +65,7 @@ class StoreFaults:
         self.slowness = 1.0
         """Reads, writes and syncs take this many times as long."""
         self.full = False
-        """There is no space: writes fail, and surely nothing is stored."""
+        """True if the disk is full: writes fail, and surely nothing is stored."""
         self.write_error = 0.0
         """EIO while writing: the caller cannot know whether it is stored, and whether it is shows after a crash."""
         self.sync_error = 0.0
@@ -75,7 +75,7 @@ class StoreFaults:
         """Numbers of writes (from 1, over the whole run) that fail so."""
         self.fail_sync: set[int] = set()
         self.lost_answer = 0.0
-        """It is done, but the caller learns only that the connection broke, or nothing."""
+        """The chance that a request is executed, and its caller learns only of a broken connection, or nothing."""
         self.late_append = 0.0
         """The append reaches the store seconds later, when its writer has given it up and perhaps read without it."""
         self.late_s: Span = (5.0, 25.0)
@@ -174,7 +174,7 @@ class SimulatedStore:
     # ------------------------------------------------------------------------------------------------------- requests
 
     def send(self, request: StoreRequest) -> None:
-        """For connections: the request leaves."""
+        """Sends a connection's request on its way to the store."""
         faults, random = self.faults, self._random
         self._open_requests[request] = None
         delay_s = self._drawn(self.settings.travel_s)
@@ -292,7 +292,7 @@ class SimulatedStore:
         self._commit(request)
 
     def _commit(self, request: StoreRequest) -> None:
-        """It is visible from now on."""
+        """Applies a write, which is visible from now on."""
         method, args, options = self._parts(request)
         refused = self._refused_ones(args[0]) if method == "append" else []
         if refused:
@@ -362,7 +362,7 @@ class SimulatedStore:
         self.loop.call_in(request.connection.process, delay_s, self._settle, request, result)
 
     def _settle(self, request: StoreRequest, result: Any) -> None:
-        """In the caller's process: the answer has come, or is not waited for any longer."""
+        """Ends a request in the caller's process: its answer has come, or is not waited for any longer."""
         self._lost.pop(request, None)
         if request.future.done():
             return
@@ -408,13 +408,13 @@ class SimulatedStore:
         self.on_crash()
 
     def start(self) -> None:
-        """It is up again, with what a crash has left."""
+        """Starts the store again, with the data that a crash has left."""
         if not self.up:
             self._process = self.loop.new_process("store")
             self.note("store: is up again")
 
     def heal(self) -> None:
-        """Nothing is wrong any more: it is up, and whoever waits for what will not come is told that it will not."""
+        """Ends all faults, starts the store, and fails the requests whose answers were lost."""
         self.faults = StoreFaults()
         self.start()
         for request in list(self._lost):
@@ -446,7 +446,7 @@ class SimulatedStore:
         self.note(f"store: {owner} takes {taken}")
 
     def create(self, shards: int | None) -> int:
-        """For connections: opens or creates it, and says how many shards it has."""
+        """Opens or creates the store for a connection, and returns its number of shards."""
         if not self.disk.created:
             wanted = SHARDS_DEFAULT if shards is None else shards
             self.disk.write(Write("open", (wanted,), {}))

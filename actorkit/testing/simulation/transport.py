@@ -36,7 +36,7 @@ class TcpSettings(msgspec.Struct, frozen=True, kw_only=True):
     buffer_bytes: int = 1 << 18
     """Sent and not acknowledged, beyond which the sender is to wait."""
     connections: int = 64
-    """So many links of one node overtake each other; beyond, some share their order."""
+    """The number of one node's links that can overtake each other; beyond, some share their order."""
 
 
 class _Segment(msgspec.Struct, frozen=True, array_like=True):
@@ -109,7 +109,7 @@ class SimulatedTransport:
         self._network.send(self._address, target, _encode(segment), connection=order)
 
     def forget(self, link: _SimulatedLink) -> None:
-        """It is over; later segments of it are answered with a reset."""
+        """Forgets a link that has ended; its later segments are answered with a reset."""
         self._links.pop(link.connection, None)
 
     def _receive(self, source: str, data: bytes) -> None:
@@ -177,7 +177,7 @@ class _SimulatedLink:
         return not self._waits_for_room
 
     def trust(self) -> None:
-        """Nothing is limited here."""
+        """Does nothing: a simulated link has no limit to lift."""
 
     def close(self, *, abort: bool = False) -> None:
         if self._forgotten or (self._closing and not abort):

@@ -89,12 +89,12 @@ class Case(msgspec.Struct, Generic[S], frozen=True, kw_only=True):
     """A trial that has found something once."""
 
     found: str
-    """In a person's words: what was wrong, and since when it is right."""
+    """A person's account of the defect, and of when it was fixed."""
     trial: Trial[S]
     findings: Sequence[Finding]
     """The findings of then."""
     digest: str
-    """Of the trace of then; it is another one once the program has changed."""
+    """The digest of the original trace; it differs once the program has changed."""
 
     def encode(self) -> bytes:
         """Encodes it as JSON for a file."""
@@ -119,7 +119,7 @@ class Tally(msgspec.Struct):
     faults: Counter[str] = msgspec.field(default_factory=Counter[str])
     did: Counter[str] = msgspec.field(default_factory=Counter[str])
     kinds: Counter[str] = msgspec.field(default_factory=Counter[str])
-    """In how many trials each kind of finding was found."""
+    """The number of trials with each kind of finding."""
 
     def add(self, result: Result) -> None:
         self.seeds += 1

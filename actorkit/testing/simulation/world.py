@@ -142,7 +142,7 @@ class World:
         await self.sleep_until(self.heal_at_s)
 
     async def sleep_until(self, true_s: float) -> None:
-        """Until so much true time has passed since the beginning."""
+        """Sleeps until so much true time has passed since the beginning."""
         future = self.loop.create_future()
         process = self.loop.current
         call = self.loop.call_in(process, max(0.0, true_s - self.loop.now_s), future.set_result, None)
