@@ -180,7 +180,7 @@ class Mailbox:
         return NOTHING
 
     def withdraw(self, item: object) -> None:
-        """Take an item out before its turn."""
+        """Takes an item out before it is handled."""
         # Messages are not compared: an author's __eq__ may do anything.
         self.items = deque(other for other in self.items if other is not item)
 

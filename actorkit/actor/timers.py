@@ -32,7 +32,7 @@ class Timer:
         self.handle: asyncio.TimerHandle | None = None
 
     def taken(self) -> Any:
-        """Gives the message when its turn has come. A single timer is over with that."""
+        """Gives the message when it is next in the mailbox. A single timer is over with that."""
         self.waiting = False
         if self.interval_s is None:
             del self.active[self.name]

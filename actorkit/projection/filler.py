@@ -119,11 +119,11 @@ class Filler:
         engine: AsyncEngine,
         output: Output,
         settings: ProjectionSettings,
-        turn: AbstractAsyncContextManager[Any],
+        write_lock: AbstractAsyncContextManager[Any],
     ) -> None:
-        """``turn`` is had while something is written."""
+        """``write_lock`` is held while something is written."""
         self._source = source
-        self._turn = turn
+        self._write_lock = write_lock
         self._engine = engine
         self._output = output
         self._settings = settings
@@ -137,7 +137,7 @@ class Filler:
         self._ahead: asyncio.Task[list[_Page]] | None = None
         """Reads what comes next while a full transaction is stored."""
         self._next = 0
-        """The shard that comes first the next time, so that each has its turn."""
+        """The shard that comes first the next time, so that none starves."""
         self._is_stale = False
         """Somebody may have changed where it goes on."""
         self._mark: object = None
@@ -185,7 +185,7 @@ class Filler:
             "state": "filling",
             "shown": False,
         }
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             is_new = (await db.execute(upsert(db.dialect.name, STATE, only_new=True), row)).rowcount > 0
             others = await db.execute(
                 sa.select(STATE.c.version).where(STATE.c.name == output.name, STATE.c.version != output.version)
@@ -273,7 +273,7 @@ class Filler:
         self._foreign = frozenset(events) - self._known
         if not events >= self._known or not state["journal"]:
             values = {"events": sorted(events | self._known), "journal": self._journal}
-            async with self._turn, self._engine.begin() as db:
+            async with self._write_lock, self._engine.begin() as db:
                 await db.execute(sa.update(STATE).where(self._mine(STATE)).values(values))
         if state["state"] == "filling" and _has(cursors, heads):
             await self._complete()
@@ -283,7 +283,7 @@ class Filler:
         name, version = self._output.name, self._output.version
         newest = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
         aside = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             shown = (await db.execute(newest)).scalar() or 0
             counts = await db.execute(aside.group_by(LETTER.c.version))
             missing = {row[0]: row[1] for row in counts}
@@ -358,7 +358,7 @@ class Filler:
         return self._ahead is not None
 
     async def _store(self, pages: Sequence[_Page]) -> Sequence[_Page]:
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             taken = await self._move(db, pages)
             records, aside = self._sort(_records(taken), await self._waiting(db))
             await self._put_aside(db, {**aside.foreign, **await self._output.take(db, records)})
@@ -369,7 +369,7 @@ class Filler:
         async with self._engine.connect() as db:
             records, before = self._sort(_records(pages), await self._waiting(db))
         failures = await self._output.take(None, records)
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             taken = await self._move(db, pages)
             # What they waited for may be through meanwhile, and another release may have begun.
             waiting = await self._waiting(db)
@@ -421,7 +421,7 @@ class Filler:
         positions = await self._cursors()
         new = {shard: 0 for shard in shards if shard not in positions}
         if new:
-            async with self._turn, self._engine.begin() as db:
+            async with self._write_lock, self._engine.begin() as db:
                 await self._begin(db, new)
         self._positions = positions | new
 
@@ -525,7 +525,7 @@ class Filler:
             until = (await self._cursors())[shard]
             records, last = await self._behind(letter, until)
             told = await self._take_again(None, records)
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             # Until this is over nobody else moves it, nor takes up what was put aside there.
             cursor = self._mine(CURSOR), CURSOR.c.shard == shard
             await db.execute(sa.update(CURSOR).where(*cursor).values(position=CURSOR.c.position))
@@ -603,7 +603,7 @@ def _records(pages: Iterable[_Page]) -> Iterator[Recorded]:
 
 
 def _positions_in(cursors: str | None) -> dict[int, int]:
-    """Positions by shard, out of a text that has them in turns."""
+    """Positions by shard, out of a text that has shards and positions alternately."""
     numbers = [*map(int, (cursors or "").split())]
     return dict(zip(numbers[::2], numbers[1::2], strict=True))
 

@@ -243,12 +243,12 @@ class _Recipient(Output):
 
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         # A bound for each call: nobody waits for those that are tried again beside it.
-        turns = asyncio.Semaphore(self._at_once)
-        told = await asyncio.gather(*(self._tell(some, turns) for some in _by_stream(records).values()))
+        slots = asyncio.Semaphore(self._at_once)
+        told = await asyncio.gather(*(self._tell(some, slots) for some in _by_stream(records).values()))
         return {failure.record.stream: failure for failure in told if failure is not None}
 
-    async def _tell(self, records: Sequence[Recorded], turns: asyncio.Semaphore) -> FailedEvent | None:
-        async with turns:
+    async def _tell(self, records: Sequence[Recorded], slots: asyncio.Semaphore) -> FailedEvent | None:
+        async with slots:
             for record in records:
                 try:
                     if (found := self.sources.read(record)) is not None:

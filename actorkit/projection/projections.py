@@ -66,8 +66,8 @@ class Projections:
         dialect, at_once, patience_s = self.engine.dialect.name, settings.tell_at_once, settings.tell_timeout_s
         outputs = [output_of(each, dialect, at_once=at_once, patience_s=patience_s) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.
-        turn = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
-        self._fillers = {output.name: Filler(source, self.engine, output, settings, turn) for output in outputs}
+        write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
+        self._fillers = {output.name: Filler(source, self.engine, output, settings, write_lock) for output in outputs}
         if len(self._fillers) < len(outputs):
             raise ConfigurationError("two of these projections have the same name: give one another by name=...")
         self._outputs = dict(zip(projections, outputs, strict=True))

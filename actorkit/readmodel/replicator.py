@@ -211,7 +211,7 @@ class Replicator:
                 continue
             for status in statuses:
                 self._note_position(status)
-                # It looks at every entity in memory: others have their turn between two shards.
+                # It looks at every entity in memory: other tasks run between two shards.
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:

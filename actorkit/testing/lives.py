@@ -1,8 +1,8 @@
 """Lives: one run of a workflow in a test, through one process or, where that dies, through two.
 
 What a dead process leaves is what it has stored, and what it has done outside. So two moments between which neither
-has changed are the same death, and there are only as many **boundaries** as there are appends, and turns of functions
-marked with ``@step``.
+has changed are the same death, and there are only as many **boundaries** as there are appends, and waits and ends of
+functions marked with ``@step``.
 
 Everything runs on virtual time, from one seed. So all runs of a story are alike up to the death, which is checked.
 """
@@ -234,7 +234,7 @@ class Lives:
 
         under_key.set(asked)
         try:
-            result = await _Turns(call.begin(), partial(self._dies, f"{name} was under way"))
+            result = await _ReportingWaits(call.begin(), partial(self._dies, f"{name} was under way"))
         except Exception as error:
             await self._pass(f"{name} had raised {type(error).__name__}")
             raise
@@ -266,7 +266,7 @@ class Lives:
         return True
 
 
-class _Turns:
+class _ReportingWaits:
     """Awaits a coroutine, and says each time that it has run and waits again."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], waits: Callable[[], object]) -> None:

@@ -2,7 +2,7 @@
 
 It has no clock, no I/O and no threads. Its time is that of the newest outcome which the body was told, and its timers
 fire when an outcome says that time has passed: so ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and
-``TaskGroup`` come out the same each time the body is run again. It takes turns on the process's own loop, outside of
+``TaskGroup`` come out the same each time the body is run again. It runs on the process's own loop, outside of
 any task there.
 """
 
@@ -24,7 +24,7 @@ __all__ = ["BodyLoop", "body_loop"]
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-_CALLS_IN_A_TURN_MAX: Final = 1_000_000
+_CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
 
 
 class Scheduled(asyncio.TimerHandle):
@@ -95,7 +95,7 @@ class BodyLoop(BareLoop):
         before = events._get_running_loop()  # noqa: SLF001 - made for authors of event loops
         events._set_running_loop(self)  # noqa: SLF001 - as above
         try:
-            for _ in range(_CALLS_IN_A_TURN_MAX):
+            for _ in range(_CALLS_UNTIL_WAITING_MAX):
                 if not ready:
                     return
                 call = ready.popleft()

@@ -75,7 +75,7 @@ _UNSTORED_MAX: Final = 128
 """Outcomes that are not stored, on their way or not: beyond that no step begins."""
 _UNSAVED_MAX_BYTES: Final = 1 << 16
 _TOLD_AT_ONCE: Final = 200
-"""Outcomes that are told from the journal before others get their turn of the loop."""
+"""Outcomes that are told from the journal in one turn of the loop."""
 _PAGE_EVENTS: Final = 1_000
 _MANY_OUTCOMES: Final = 10_000
 _TIMER_MAX_S: Final = 60.0

@@ -272,7 +272,7 @@ class Execution(Follower):
         if cancelled:
             self.told = self.rests_on = 1
             self._main.cancel()
-        self._turn()
+        self._run_body()
 
     def tell(self, outcome: StepOutcome) -> None:
         """Tells the body one thing, and runs it until it waits. Raises ``Unfit`` where it does not wait for that."""
@@ -296,7 +296,7 @@ class Execution(Follower):
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
             self.rests_on = self.told
-        self._turn()
+        self._run_body()
 
     def asked(self) -> list[Step[Any]]:
         """The steps that it has asked for since the last time, and that have no outcome."""
@@ -338,7 +338,7 @@ class Execution(Follower):
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
         return f"the journal has an outcome of {outcome.name}#{outcome.number}, and the code waits for {waits}"
 
-    def _turn(self) -> None:
+    def _run_body(self) -> None:
         try:
             self.loop.run_until_waiting()
         except Exception as error:  # noqa: BLE001 - a callback that the body has added to a future, say

@@ -1,6 +1,6 @@
 """SimulatedStore: a journal store on a machine of its own, with all that goes wrong there and on the way.
 
-A request travels, waits for its turn if it writes, is written, synced and answered; each step takes time drawn from
+A request travels, waits in line if it writes, is written, synced and answered; each step takes time drawn from
 the seed, and at each step it may come to grief. What is acknowledged has been synced, unless ``StoreSettings.sync``
 says otherwise: that, ``fence``, ``expect`` and ``settle`` are there to check that the checkers notice.
 
