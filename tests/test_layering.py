@@ -107,7 +107,6 @@ SHELLS: dict[str, str] = {
     "projection/outputs": "writes rows, and tells others",
     "projection/projections": "runs all of them in tasks",
     "projection/verifying": "reads rows, and waits until what was there is",
-    "readmodel/background": "starts the tasks of the read model, and says when one has crashed",
     "readmodel/catching_up": "reads the journal in a task",
     "readmodel/read_model": "knows the loop that it belongs to",
     "readmodel/replicator": "sends and receives, flushes and checks on timers",

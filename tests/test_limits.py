@@ -17,7 +17,7 @@ from actorkit.ids import shard_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.remoting.settings import RemotingSettings
-from actorkit.wire.settings import WireSettings
+from actorkit.wire.frames import WireSettings
 from tests.persistence.actors import AccountState, Noted
 from tests.test_node_of_a_cluster import two
 

@@ -5,10 +5,8 @@
 
 from actorkit.readmodel.changes import Change, Changes
 from actorkit.readmodel.conditions import Range, after, at_least, at_most, before, between
-from actorkit.readmodel.derived import Derived
-from actorkit.readmodel.entry import Entry
-from actorkit.readmodel.index import Found
-from actorkit.readmodel.view import View
+from actorkit.readmodel.index import Entry, Found
+from actorkit.readmodel.view import Derived, View
 
 __all__ = [
     "Change",

@@ -19,10 +19,10 @@ import msgspec
 from actorkit.clock import Randomness
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.documents import NOTHING, Update, Version
 from actorkit.readmodel.messages import Digest, DigestRequest, Message, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.tables import ReadModelCounters
 
 __all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
 

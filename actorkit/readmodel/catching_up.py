@@ -9,18 +9,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Final, NamedTuple
 
 import structlog
 
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
-from actorkit.readmodel import background
 from actorkit.readmodel.journal_reader import JournalReader
 
-__all__ = ["CatchingUp"]
+__all__ = ["CatchingUp", "start_task"]
 
 _log = structlog.get_logger("actorkit.readmodel")
 _RETRY_FIRST_S: Final = 0.1
@@ -89,7 +88,7 @@ class CatchingUp:
 
     def _begin(self) -> None:
         if self._task is None:
-            self._task = background.start(self._read_all(), "catching-up", self._fatal)
+            self._task = start_task(self._read_all(), "catching-up", self._fatal)
 
     async def stop(self) -> None:
         if self._task is not None:
@@ -163,3 +162,18 @@ class CatchingUp:
         await self._reader.read_stream(stream)
         if self._streams[stream] is wish:
             del self._streams[stream]
+
+
+def start_task(
+    work: Coroutine[Any, Any, None], name: str, fatal: Callable[[JournalFailed], None]
+) -> asyncio.Task[None]:
+    """Starts a task without which the read model would grow old unnoticed: if it crashes, ``fatal`` is told."""
+
+    def ended(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _log.critical("readmodel.crashed", task=task.get_name(), exc_info=error)
+            fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
+
+    task = asyncio.get_running_loop().create_task(work, name=f"actorkit.readmodel.{name}")
+    task.add_done_callback(ended)
+    return task

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
-from actorkit.readmodel.entry import Entry
+from actorkit.readmodel.index import Entry
 from actorkit.readmodel.lww_map import LwwMap
 
 __all__ = ["Change", "Changes"]

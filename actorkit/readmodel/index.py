@@ -22,10 +22,9 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
-from actorkit.readmodel.entry import Entry
 from actorkit.readmodel.ordered import Keys, Order, Selection
 
-__all__ = ["Found", "Indexes"]
+__all__ = ["Entry", "Found", "Indexes"]
 
 V = TypeVar("V")
 
@@ -33,6 +32,13 @@ _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _SORTING: Final = 3
 """Sorting a key takes about so many times what looking at it does."""
+
+
+class Entry(NamedTuple, Generic[V]):
+    """A value, and the version of the entity that it shows."""
+
+    value: V
+    version: int
 
 
 class Found(NamedTuple, Generic[V]):

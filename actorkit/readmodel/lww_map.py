@@ -20,8 +20,7 @@ from typing import Any, Final, Generic, TypeVar
 from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
-from actorkit.readmodel.entry import Entry
-from actorkit.readmodel.index import Found, Indexes
+from actorkit.readmodel.index import Entry, Found, Indexes
 from actorkit.readmodel.stamp import sequence_of, stamp_of
 
 __all__ = ["Entry", "LwwMap"]

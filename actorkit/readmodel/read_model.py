@@ -19,12 +19,11 @@ from actorkit.loops import check_loop
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.readmodel.catching_up import CatchingUp
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.replicator import Messenger, OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
-from actorkit.readmodel.tables import Tables
+from actorkit.readmodel.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
 
 __all__ = ["ReadModel"]

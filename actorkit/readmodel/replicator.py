@@ -15,12 +15,12 @@ import structlog
 from actorkit.clock import Clock, Randomness
 from actorkit.errors import JournalError, JournalFailed, WireError
 from actorkit.journal.protocols import ShardStatus, Store
-from actorkit.readmodel import background
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
+from actorkit.readmodel.catching_up import start_task
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.tables import ReadModelCounters
 
 __all__ = ["Messenger", "OwnedShards", "Replicator"]
 
@@ -105,7 +105,7 @@ class Replicator:
 
     def start(self) -> None:
         for work, name in ((self._rounds(), "rounds"), (self._note_positions(), "positions")):
-            self._tasks.append(background.start(work, name, self._fatal))
+            self._tasks.append(start_task(work, name, self._fatal))
 
     async def stop(self) -> None:
         """Sends what has changed last, as far as that goes without waiting, and ends."""

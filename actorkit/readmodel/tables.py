@@ -10,13 +10,33 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+import msgspec
+
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.stamp import STAMP_BYTES, stamp_in, view_version_of
 
-__all__ = ["Tables", "ViewTable"]
+__all__ = ["ReadModelCounters", "Tables", "ViewTable"]
+
+
+class ReadModelCounters(msgspec.Struct):
+    """Counts of the work of replicating the tables since the start of the node, for metrics."""
+
+    rounds: int = 0
+    """Peers asked what they have."""
+    updates_sent: int = 0
+    update_bytes_sent: int = 0
+    updates_received: int = 0
+    update_bytes_received: int = 0
+    updates_refused: int = 0
+    """Messages that could not be used and were thrown away."""
+    gaps: int = 0
+    """Updates that built on something that was missed; it was asked for."""
+    values_refused: int = 0
+    """Values that do not fit the type declared here."""
+    adopted: int = 0
+    """Shards whose values were read up to the end of their logs after taking them over."""
 
 
 class ViewTable(NamedTuple):

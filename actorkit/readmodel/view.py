@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
 from actorkit.readmodel.changes import Changes
-from actorkit.readmodel.derived import Derived
-from actorkit.readmodel.entry import Entry
-from actorkit.readmodel.index import Found
+from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
 
-__all__ = ["View"]
+__all__ = ["Derived", "View"]
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -127,3 +126,33 @@ class View(Generic[V]):
                 ) from None
         finally:
             self._values.forget(id, seen.set)
+
+
+class Derived(Generic[V, T]):
+    """A pure function of each value of a view, kept until the value changes. Memory: one result for each entry."""
+
+    def __init__(self, values: LwwMap[V], function: Callable[[V], T]) -> None:
+        self._current = values.entries
+        self._function = function
+        self._kept: dict[str, T] = {}
+        kept = self._kept
+
+        def forget(key: str) -> None:
+            kept.pop(key, None)
+
+        values.watch(forget)
+        weakref.finalize(self, values.unwatch, forget)
+
+    def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
+        """The derived value of each entry, in order. The entries must be ones that the view shows at the moment."""
+        kept = self._kept
+        try:
+            return [kept[key] for key in entries]
+        except KeyError:
+            return [kept[key] if key in kept else self._compute(key, entry) for key, entry in entries.items()]
+
+    def _compute(self, key: str, entry: Entry[V]) -> T:
+        derived = self._function(entry.value)
+        if self._current.get(key) is entry:
+            self._kept[key] = derived
+        return derived

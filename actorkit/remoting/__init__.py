@@ -4,7 +4,7 @@
 """
 
 from actorkit.remoting.aiohttp_transport import AiohttpTransport
-from actorkit.remoting.counters import RemotingCounters
+from actorkit.remoting.connection import RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
 from actorkit.remoting.remoting import Remoting

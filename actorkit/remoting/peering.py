@@ -16,14 +16,13 @@ import structlog
 
 from actorkit.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
-from actorkit.remoting.admission import Admission
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState
-from actorkit.remoting.connection import Connection
-from actorkit.remoting.counters import RemotingCounters
+from actorkit.remoting.connection import Connection, RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
 from actorkit.remoting.handshake import NONCE_BYTES, Local, RefusalReason
 from actorkit.remoting.route import Route, RouteInput, RouteState
+from actorkit.remoting.security import Admission
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Link, LinkHandler, Transport
 from actorkit.wire.codec import Codec

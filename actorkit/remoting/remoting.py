@@ -23,7 +23,7 @@ import structlog
 from actorkit.clock import Randomness
 from actorkit.errors import ConfigurationError, DeclarationError, Overloaded
 from actorkit.ids import NodeId
-from actorkit.remoting.counters import RemotingCounters
+from actorkit.remoting.connection import RemotingCounters
 from actorkit.remoting.events import Peer, PeerEvent
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS, Local
 from actorkit.remoting.peering import Peering

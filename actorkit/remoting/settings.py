@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from actorkit.wire.settings import WireSettings
+from actorkit.wire.frames import WireSettings
 
 __all__ = ["RemotingSettings"]
 

@@ -26,7 +26,7 @@ import msgspec
 from msgspec import inspect
 
 from actorkit.errors import DeclarationError, FrameError, MessageTooLarge, UndecodableMessage, UnknownMessage, WireError
-from actorkit.wire.settings import WireSettings
+from actorkit.wire.frames import WireSettings
 
 __all__ = ["TAG_MAX_CHARS", "Codec"]
 

@@ -22,8 +22,9 @@ from hmac import compare_digest
 from struct import Struct
 from typing import Final
 
+import msgspec
+
 from actorkit.errors import FrameError
-from actorkit.wire.settings import WireSettings
 
 __all__ = [
     "HANDSHAKE_BODY_MAX_BYTES",
@@ -31,6 +32,7 @@ __all__ = [
     "FrameKind",
     "Opener",
     "Sealer",
+    "WireSettings",
     "batch_body",
     "frame_max_bytes",
     "handshake_frame",
@@ -46,6 +48,21 @@ _PREFIX_BYTES = _PREFIX.size
 _MAC_BYTES = 16
 _NO_MAC = bytes(_MAC_BYTES)
 _ARRAY16_MAX = 0xFFFF
+
+
+class WireSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits on messages and frames. The same on every node: what one may send the others must take."""
+
+    message_max_bytes: int = (1 << 20) + (1 << 16)
+    """One encoded message: at least 64 KiB more than the journal's largest payload, since that may travel. What a peer
+    can make us hold at once is this, plus ``batch_max_bytes``, per connection."""
+
+    batch_max_bytes: int = 1 << 18
+    """The size of a frame from which further messages go in the next one. Larger: less overhead, and a heartbeat waits
+    longer behind it (256 KiB take 2 ms at 1 Gbit/s). A larger single message travels in a frame of its own."""
+
+    depth_max: int = 12
+    """The depth to which the declared types of a message may nest. Deeper data than is declared is never built."""
 
 
 class FrameKind(IntEnum):

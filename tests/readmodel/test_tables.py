@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from actorkit import PersistentActor, published
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.stamp import stamp_of, stamped
-from actorkit.readmodel.tables import Tables
+from actorkit.readmodel.tables import ReadModelCounters, Tables
 from tests.persistence.actors import AccountState, Put
 
 

@@ -12,10 +12,10 @@ from typing import Any
 
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Send
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.messages import Message, Updates
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import sequence_of, stamp_in, stamp_of, stamped
+from actorkit.readmodel.tables import ReadModelCounters
 from actorkit.testing.simulation.randomness import SeededRandomness
 from tests.virtual_time import VirtualTime
 

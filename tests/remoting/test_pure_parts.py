@@ -12,12 +12,10 @@ from hypothesis import strategies as st
 from actorkit.errors import ConfigurationError
 from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
-from actorkit.remoting.admission import Admission
 from actorkit.remoting.arbitration import Applicant, Existing, admits
-from actorkit.remoting.backoff import Backoff
 from actorkit.remoting.outbox import Outbox
-from actorkit.remoting.route import Route, RouteInput, RouteState
-from actorkit.remoting.security import host_and_port
+from actorkit.remoting.route import Backoff, Route, RouteInput, RouteState
+from actorkit.remoting.security import Admission, host_and_port
 
 A, B = NodeId("a", "1"), NodeId("b", "1")
 B_AGAIN = NodeId("b", "2")

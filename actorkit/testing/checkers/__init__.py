@@ -21,14 +21,13 @@ alike. Each returns what it found rather than raising it. After a run::
 
 from actorkit.testing.checkers.bounds import Reading, check_growth, check_limits
 from actorkit.testing.checkers.contents import Contents, read_contents
-from actorkit.testing.checkers.history import History, HistoryError, Operation, Outcome, Recorder
+from actorkit.testing.checkers.history import History, HistoryError, Operation, Outcome, Recorder, Violation
 from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
 from actorkit.testing.checkers.linearizability import EntityVerdict, Verdict, check_entity, check_linearizable
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.persistent_map import PersistentMap
 from actorkit.testing.checkers.read_model import Seen, check_converged, check_seen, read_published
 from actorkit.testing.checkers.report import render
-from actorkit.testing.checkers.violation import Violation
 
 __all__ = [
     "Contents",

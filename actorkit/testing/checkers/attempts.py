@@ -15,9 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.testing.checkers.history import Operation, Outcome
+from actorkit.testing.checkers.history import Operation, Outcome, Violation
 from actorkit.testing.checkers.model import Model
-from actorkit.testing.checkers.violation import Violation
 
 __all__ = ["Effect", "effects_of"]
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from actorkit.testing.checkers.violation import Violation
+from actorkit.testing.checkers.history import Violation
 
 __all__ = ["Reading", "check_growth", "check_limits"]
 

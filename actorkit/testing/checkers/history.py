@@ -18,7 +18,7 @@ import msgspec
 
 from actorkit.errors import Overloaded, Rejected, Unavailable
 
-__all__ = ["History", "HistoryError", "Operation", "Outcome", "Recorder", "plain"]
+__all__ = ["History", "HistoryError", "Operation", "Outcome", "Recorder", "Violation", "plain"]
 
 _FORMAT: Final = 1
 
@@ -285,3 +285,17 @@ class Recorder:
     def history(self, *, seed: int | None = None, ran: str = "") -> History:
         """All of it up to now; what has not ended yet is of unknown outcome."""
         return History(tuple(self._operations), seed, ran)
+
+
+class Violation(msgspec.Struct, frozen=True):
+    """A checker's finding: the promise that is broken, where, and the evidence."""
+
+    invariant: str
+    """The letter of the invariant (A to I, as in ``docs/guarantees.md``), or the promise (P1 to P13)."""
+    subject: str
+    """The subject: an entity, a shard, a node."""
+    what: str
+    """The fault, in a sentence that says what was expected too."""
+
+    def __str__(self) -> str:
+        return f"[{self.invariant}] {self.subject}: {self.what}"

@@ -20,8 +20,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import event_digest, open_snapshot, restore_state
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.contents import Contents, StoredOutcome, command_id_of, outcome_of
-from actorkit.testing.checkers.history import History, Operation, Outcome, plain
-from actorkit.testing.checkers.violation import Violation
+from actorkit.testing.checkers.history import History, Operation, Outcome, Violation, plain
 
 __all__ = ["audit_journal", "check_acknowledged", "check_snapshots"]
 

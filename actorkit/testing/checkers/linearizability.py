@@ -15,11 +15,10 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.testing.checkers.attempts import effects_of
-from actorkit.testing.checkers.history import History, Operation
+from actorkit.testing.checkers.history import History, Operation, Violation
 from actorkit.testing.checkers.minimise import WrongHistory, minimise
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.search import search
-from actorkit.testing.checkers.violation import Violation
 
 __all__ = ["EntityVerdict", "Verdict", "check_entity", "check_linearizable"]
 

@@ -8,10 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.testing.checkers.attempts import Effect
-from actorkit.testing.checkers.history import Operation, Outcome
+from actorkit.testing.checkers.history import Operation, Outcome, Violation
 from actorkit.testing.checkers.linearizability import EntityVerdict, Verdict
 from actorkit.testing.checkers.minimise import WrongHistory
-from actorkit.testing.checkers.violation import Violation
 
 __all__ = ["render", "render_verdict"]
 
