@@ -109,7 +109,6 @@ class RefusalReason:
     UNEXPECTED = "not-expected"
     """The acceptor does not know this peer. If it comes to, it connects by itself."""
     BUSY = "busy"
-    STOPPING = "stopping"
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True):

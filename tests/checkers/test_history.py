@@ -105,11 +105,3 @@ def test_a_line_that_cannot_be_read_is_named(lines: list[str], number: int, why:
         History.from_lines(lines)
     assert caught.value.line == number
     assert why in str(caught.value)
-
-
-def test_histories_of_several_recorders_are_one() -> None:
-    merged = History.merged([recorded(), recorded()])
-    assert [operation.number for operation in merged.operations] == [1, 2, 3, 4, 5, 6]
-    # Nobody knows which of two recorders was first within a microsecond.
-    assert {operation.ended for operation in merged.operations} == {(12, 0), None}
-    assert all(operation.began[1] == 0 for operation in merged.operations)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
@@ -13,7 +11,6 @@ from actorkit.testing.checkers import (
     Seen,
     Violation,
     check_converged,
-    check_growth,
     check_limits,
     check_seen,
     read_published,
@@ -71,19 +68,3 @@ def test_limits_hold() -> None:
     assert check_limits(readings, {"queue": 9}) == []
     (violation,) = check_limits(readings, {"queue": 5})
     assert "it was 9 at 2 µs, and the limit is 5" in str(violation)
-
-
-def test_a_rising_floor_is_growth_and_going_up_and_down_is_not() -> None:
-    up_and_down = [Reading(n, "memory", 100 + n % 10) for n in range(80)]
-    leaking = [Reading(n, "memory", 100 + n % 10 + n / 4) for n in range(80)]
-    assert check_growth(up_and_down, allowed={"memory": 1}) == []
-    assert invariants(check_growth(leaking, allowed={"memory": 1})) == ["P9"]
-    assert check_growth(leaking, allowed={"memory": 50}) == []
-    # What is filled once, while warming up, is no growth.
-    filled = [Reading(n, "memory", min(n, 20) * 10) for n in range(80)]
-    assert check_growth(filled, allowed={"memory": 1}) == []
-
-
-def test_too_few_readings_say_nothing() -> None:
-    with pytest.raises(ValueError, match="memory has 3 readings"):
-        check_growth([Reading(n, "memory", 1) for n in range(4)], allowed={"memory": 1})

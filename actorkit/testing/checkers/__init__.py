@@ -19,7 +19,7 @@ alike. Each returns what it found rather than raising it. After a run::
 ``python -m actorkit.testing.checkers history.jsonl --model package.module:Model`` judges a recorded history.
 """
 
-from actorkit.testing.checkers.bounds import Reading, check_growth, check_limits
+from actorkit.testing.checkers.bounds import Reading, check_limits
 from actorkit.testing.checkers.contents import Contents, read_contents
 from actorkit.testing.checkers.history import History, HistoryError, Operation, Outcome, Recorder, Violation
 from actorkit.testing.checkers.journal_audit import audit_journal, check_acknowledged, check_snapshots
@@ -47,7 +47,6 @@ __all__ = [
     "check_acknowledged",
     "check_converged",
     "check_entity",
-    "check_growth",
     "check_limits",
     "check_linearizable",
     "check_seen",

@@ -141,21 +141,6 @@ class History(msgspec.Struct, frozen=True):
             operations.append(operation)
         return cls(tuple(operations), header.seed, header.ran)
 
-    @classmethod
-    def merged(cls, histories: Sequence[History]) -> History:
-        """One history of several recorders, whose clocks must agree.
-
-        Which of two recorders' events came first within a microsecond is not known: such operations are concurrent.
-        """
-        operations = [
-            msgspec.structs.replace(operation, invoked_order=0, completed_order=0)
-            for history in histories
-            for operation in history.operations
-        ]
-        operations.sort(key=lambda each: (each.invoked_us, each.client, each.number))
-        numbered = (msgspec.structs.replace(each, number=number) for number, each in enumerate(operations, 1))
-        return cls(tuple(numbered), None, "; ".join(history.ran for history in histories if history.ran))
-
 
 def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
     try:
