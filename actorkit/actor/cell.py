@@ -21,7 +21,7 @@ from actorkit.actor.dead_letters import DeadLetters, Reason
 from actorkit.actor.mailbox import NOTHING, Ask, Mailbox, StashFull
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
-from actorkit.actor.supervision import Directive, RestartHistory, SupervisionStrategy, Verdict, supervise
+from actorkit.actor.supervision import Directive, RestartHistory, Ruling, SupervisionStrategy, supervise
 from actorkit.actor.timers import Timers
 from actorkit.clock import Clock, Randomness
 from actorkit.deadlines import Deadlines
@@ -73,7 +73,7 @@ class Cell(ActorContext):
         self.living: dict[str, Cell] = {}
         """The children by name, oldest first."""
         self._awaits_children = False
-        """It does nothing but wait until they have stopped."""
+        """True while the actor only waits for its children to stop."""
         self._names = 0
         self._factory = factory
         self._actor: Actor[Any] | None = None
@@ -82,7 +82,7 @@ class Cell(ActorContext):
         self._history = RestartHistory()
         self._backoff_s = 0.0
         self._failure: Exception | None = None
-        """Why it is being stopped, if it failed."""
+        """The error for which the actor is being stopped, if any."""
         self._current: Any = NOTHING
         """The message or ask that is being handled, until it is put aside."""
         self._notices: deque[Terminated | Exception] = deque()
@@ -278,13 +278,13 @@ class Cell(ActorContext):
             self.above.notify(error)
         return directive is Directive.RESUME
 
-    def judge(self, history: RestartHistory, error: Exception) -> Verdict:
+    def judge(self, history: RestartHistory, error: Exception) -> Ruling:
         """Decide about a child's failure."""
         try:
             return supervise(self._strategy, history, error, self.mailbox.loop.time(), self.randomness.uniform())
         except Exception as broken:  # noqa: BLE001 - a decider that fails decides nothing: let the parent's parent do it
             self._log("the decider failed", broken)
-            return Verdict(Directive.ESCALATE, 0.0, history)
+            return Ruling(Directive.ESCALATE, 0.0, history)
 
     def notify(self, notice: Terminated | Exception) -> None:
         """Have it heed something before all messages."""

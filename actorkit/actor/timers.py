@@ -28,11 +28,11 @@ class Timer:
         self.interval_s = interval_s
         self.message = message
         self.waiting = False
-        """It stands in the mailbox."""
+        """True while the fired timer waits in the mailbox."""
         self.handle: asyncio.TimerHandle | None = None
 
     def taken(self) -> Any:
-        """Gives the message when its turn has come. A single timer is over with that."""
+        """Gives the message when it is next in the mailbox. A single timer is over with that."""
         self.waiting = False
         if self.interval_s is None:
             del self.active[self.name]

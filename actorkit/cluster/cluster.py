@@ -1,7 +1,7 @@
 """Cluster (a shell): announces this node in the store, and tells the rest of the process who the members are.
 
 As long as the store confirms it, this node may answer from memory what it owns. Once it is no member any more,
-``Owner`` is told to forget what it has, and another life begins within the same process.
+``ShardOwner`` is told to forget what it has, and another life begins within the same process.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ import msgspec
 import structlog
 
 from actorkit.clock import Clock, Randomness
-from actorkit.cluster.member import Change, Member, Status, changes
+from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 
-__all__ = ["Cluster", "Look", "Messenger", "Owner"]
+__all__ = ["Cluster", "Look", "Messenger", "ShardOwner"]
 
 M = TypeVar("M", bound=msgspec.Struct)
 
@@ -31,7 +31,7 @@ _INCARNATION_BYTES = 8
 _SAY_AGAIN_S = 60.0
 """The interval at which it is said that this node still joins."""
 _OWN_ADDRESS = "they take each other's connections: give each an address of its own (listen, advertise)"
-_GRAVE = (Change.EXCLUDED, Change.GONE, Change.UNREACHABLE)
+_GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
 class Look(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
@@ -43,7 +43,7 @@ class Messenger(Protocol):
 
     @property
     def address(self) -> str:
-        """Where this process is reached; empty: nowhere."""
+        """The address at which this process is reached; empty: it has none."""
         ...
 
     def register(self, message_type: type[M], receive: Callable[[Any, M], None]) -> None: ...
@@ -53,15 +53,15 @@ class Messenger(Protocol):
         ...
 
 
-class Owner(Protocol):
+class ShardOwner(Protocol):
     """The shards that this node owns as a member."""
 
     def confirmed(self) -> None:
-        """This node is a member, and what it owns is its own for another while."""
+        """Notes that this node is still a member, and keeps its shards for another while."""
         ...
 
     def excluded(self) -> None:
-        """Nothing is owned here any more, and nothing in memory counts."""
+        """Gives up all shards, and discards their state in memory."""
         ...
 
 
@@ -94,7 +94,7 @@ class Cluster:
         self._departed: dict[str, None] = {}
         """Lives that have ended, of which the store has not been told."""
         self._members: tuple[Member, ...] = ()
-        self._owner: Owner
+        self._owner: ShardOwner
         self._subscribers: dict[Callable[[], None], None] = {}
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
@@ -102,12 +102,12 @@ class Cluster:
         self._generation = store.generation
         self._leaving = False
         self._said_why = ""
-        """Why the store could not be told, as the log has it; empty once it has answered."""
+        """The logged reason why announcing failed; empty once the store has answered."""
         self._said_shared: dict[str, tuple[str, ...]] = {}
         self._stopped = False
         self._valid_until_s = float("-inf")
-        self.changes: Counter[Change] = Counter()
-        """For metrics: how often each kind of change has happened."""
+        self.changes: Counter[MemberChange] = Counter()
+        """The number of changes of each kind, for metrics."""
         messenger.register(Look, lambda peer, look: self.look())
 
     def _born(self, node: NodeId) -> Membership:
@@ -126,7 +126,7 @@ class Cluster:
 
     @property
     def myself(self) -> Member:
-        """This node's own record."""
+        """The record of this node."""
         return self._core.myself
 
     @property
@@ -176,7 +176,7 @@ class Cluster:
 
     # --------------------------------------------------------------------------------------------------- its life
 
-    def start(self, owner: Owner) -> None:
+    def start(self, owner: ShardOwner) -> None:
         """Begins to announce this node. The messenger has to be able to send."""
         self._owner = owner
         self._task = asyncio.get_running_loop().create_task(self._live(), name="actorkit.cluster")
@@ -189,7 +189,7 @@ class Cluster:
             await self._changed.wait()
 
     def leave(self) -> None:
-        """From now on this node is leaving: placement gives it nothing any more. ``stop`` when all is handed over."""
+        """Marks this node as leaving, so that placement gives it no shards. Call ``stop`` when all are handed over."""
         self._leaving = True
         self._core.leave(self._clock.lease_s())
         self._tell()
@@ -235,7 +235,7 @@ class Cluster:
         return known
 
     def serves(self, shards: dict[int, int]) -> None:
-        """These shards take calls here, each since that epoch: for those who were not told."""
+        """Announces the shards that take calls here, each with its first epoch, for members that were not told."""
         self._core.serves(shards)
 
     def look(self) -> None:
@@ -300,14 +300,14 @@ class Cluster:
                 _log.error("cluster.address_shared", address=address, nodes=nodes, hint=_OWN_ADDRESS)
 
     def _begin_anew(self, why: str) -> None:
-        """This life has ended: nothing that rests on it counts any more."""
+        """Ends this life of the node, with all that rests on it, and joins as a new incarnation."""
         self._valid_until_s = float("-inf")
         node = self.myself.node
         self._departed[str(node)] = None
         self._core = self._born(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
         if self._leaving:
             self._core.leave(self._clock.lease_s())
-        self.changes[Change.EXCLUDED] += 1
+        self.changes[MemberChange.EXCLUDED] += 1
         _log.warning("cluster.excluded", node=str(node), why=why, hint="it joins again")
         self._owner.excluded()
 
@@ -331,7 +331,7 @@ class Cluster:
             self._fatal(error)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Without it this node would not know who owns what: it must not have crashed."""
+        """Treats a crash of the membership task as fatal: without it this node would not know the owners of shards."""
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("cluster.crashed", exc_info=error)
             self._fatal(JournalFailed(f"membership crashed: {error!r}"))
@@ -342,7 +342,7 @@ class Cluster:
         self._send(self._connected)
 
     def _connect(self) -> None:
-        """Whoever is there has to be reached, before a call wants to go there."""
+        """Connects to the members that are not reached yet, before a call needs them."""
         self._send(member.address for member in self._core.members if not member.reachable)
 
     def _send(self, addresses: Iterable[str]) -> None:

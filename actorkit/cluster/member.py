@@ -9,11 +9,11 @@ import msgspec
 
 from actorkit.ids import NodeId
 
-__all__ = ["Change", "Member", "Status", "changes"]
+__all__ = ["Member", "MemberChange", "Status", "changes"]
 
 
 class Status(IntEnum):
-    """Where a member stands in its life. It only goes forward; the end is that the store has it no more."""
+    """The stage of a member's life. It only goes forward; the end is that the store has it no more."""
 
     JOINING = 0
     """Does not reach all the others yet, and owns nothing."""
@@ -27,7 +27,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
     node: NodeId
     address: str
-    """Where the others reach it: ``host:port``. Empty: nowhere, since nobody else can open its journal."""
+    """The ``host:port`` at which others reach it. Empty: it has none, since nobody else can open its journal."""
     status: Status = Status.JOINING
     owns: bool = True
     """False: it owns no shards, and only asks."""
@@ -45,34 +45,34 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.node} at {self.address or 'no address'} ({state if self.reachable else f'{state}, unreachable'})"
 
 
-class Change(Enum):
+class MemberChange(Enum):
     """The kinds of change to a member, as one node sees it."""
 
     JOINED = "joined"
     UP = "up"
     UNREACHABLE = "unreachable"
-    """There is no connection to it. It owns what it owned, until it is gone."""
+    """The member has no connection to this node. It keeps its shards until it is gone."""
     REACHABLE = "reachable"
     LEAVING = "leaving"
     GONE = "gone"
-    """It has left, or has stood still for as long as a lease lasts. This life of it never comes back."""
+    """The member has left, or has stood still for as long as a lease lasts. This life of it never comes back."""
     EXCLUDED = "excluded"
-    """This node was a member no more. It forgets what it has in memory, and joins again."""
+    """The node itself has lost its membership. It discards its state in memory, and joins again."""
 
 
-def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[Change, Member]]:
+def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[MemberChange, Member]]:
     """Lists the changes between two views of the members, in the order in which one member lives."""
     known = {member.node: member for member in before}
     for member in after:
         old = known.pop(member.node, None)
         if old is None:
-            yield Change.JOINED, member
+            yield MemberChange.JOINED, member
         status = Status.JOINING if old is None else old.status
         if status < Status.UP <= member.status:
-            yield Change.UP, member
+            yield MemberChange.UP, member
         if status < Status.LEAVING <= member.status:
-            yield Change.LEAVING, member
+            yield MemberChange.LEAVING, member
         if old is not None and old.reachable != member.reachable:
-            yield Change.REACHABLE if member.reachable else Change.UNREACHABLE, member
+            yield MemberChange.REACHABLE if member.reachable else MemberChange.UNREACHABLE, member
     for old in known.values():
-        yield Change.GONE, old
+        yield MemberChange.GONE, old

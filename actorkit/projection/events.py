@@ -1,4 +1,4 @@
-"""Which events a table or projection is told of, and where each of them comes from. Pure."""
+"""The events that a table or projection handles, and the origin of each. Pure."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.records import decode_metadata
 from actorkit.sharding.region import declared_types
 
-__all__ = ["Cause", "Handler", "Sources", "cause_of", "handlers_of", "on"]
+__all__ = ["Cause", "EventHandler", "Sources", "cause_of", "handlers_of", "on"]
 
 E = TypeVar("E", bound=Event)
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Cause(msgspec.Struct, frozen=True, gc=False):
-    """Where an event comes from."""
+    """The origin of an event."""
 
     type: str
     """The entity's type."""
     entity: str
-    """Its id."""
+    """The entity's id."""
     version: int
     """The entity's, after the event."""
     time: datetime
     by: str
     """The command that has emitted it."""
     command: str
-    """That call's id."""
+    """The id of that call."""
     shard: int
     position: int
-    """In the shard's log. Later events of the shard have greater ones, and come later."""
+    """The event's position in the shard's log. Later events of the shard have greater ones, and come later."""
 
     @property
     def id(self) -> str:
@@ -46,7 +46,7 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
         return f"{self.type}/{self.entity}/{self.version}"
 
 
-class Handler(msgspec.Struct, frozen=True):
+class EventHandler(msgspec.Struct, frozen=True):
     """The method for events of one class."""
 
     function: Callable[..., Any]
@@ -70,9 +70,9 @@ def on(*events: type[E], when: Callable[[E], bool] | None = None) -> Callable[[F
     return mark
 
 
-def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[type[Event], Handler]:
+def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[type[Event], EventHandler]:
     """The marked methods of a class by event: plain ones, or such that wait, and may get a connection at the end."""
-    found: dict[type[Event], Handler] = {}
+    found: dict[type[Event], EventHandler] = {}
     member: Any
     for name, member in inspect.getmembers(cls, callable):
         for event in getattr(member, "on_events", ()):
@@ -86,7 +86,7 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
                 raise DeclarationError(f"{cls.__qualname__}.{name} has to be {form}, or have the cause after the event")
             wants_cause = parameters == 2
             _check_annotations(f"{cls.__qualname__}.{name}", member, event, wants_cause)
-            found[event] = Handler(member, wants_cause, member.on_when)
+            found[event] = EventHandler(member, wants_cause, member.on_when)
     if not found:
         raise DeclarationError(f"{cls.__qualname__} has no method marked with @on: no event would ever reach it")
     return found
@@ -109,15 +109,17 @@ def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: 
 class Sources:
     """The events that there are methods for, and the entities that have them."""
 
-    def __init__(self, declared: type[Any], handlers: Mapping[type[Event], Handler], of: Sequence[type[Any]]) -> None:
+    def __init__(
+        self, declared: type[Any], handlers: Mapping[type[Event], EventHandler], of: Sequence[type[Any]]
+    ) -> None:
         """``of`` names the entities; else it is all that this program declares. Raises ``DeclarationError`` for an
         event that none of them has."""
         self.types: dict[str, EntityType] = {}
-        self._handlers: dict[tuple[str, str], Handler] = {}
-        self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], Handler]] = {}
-        """With what decodes an event in its current version, as most are."""
+        self._handlers: dict[tuple[str, str], EventHandler] = {}
+        self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], EventHandler]] = {}
+        """The decoder and handler for each event in its current version, as most are."""
         self._prefixes: dict[str, tuple[str, ...]] = {}
-        """By event, how the streams begin that have it."""
+        """The prefixes of the streams that have an event, by its name."""
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
         for event, handler in handlers.items():
             having = [each for each in chosen if event in each.events]
@@ -160,7 +162,7 @@ class Sources:
 
 
 def cause_of(record: Recorded) -> Cause:
-    """Where a stored event comes from."""
+    """The origin of a stored event."""
     type, _, id = record.stream.partition("/")
     metadata, time = decode_metadata(record.metadata), datetime.fromtimestamp(record.time_us / 1e6, UTC)
     return Cause(type, id, record.sequence, time, metadata.handler, metadata.command_id, record.shard, record.position)

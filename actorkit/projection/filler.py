@@ -32,18 +32,18 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, show, upsert
-from actorkit.projection.outputs import Failure, Output, is_ended
+from actorkit.projection.outputs import FailedEvent, Output, is_ended
 
-__all__ = ["Filler", "ProjectionSettings", "Source"]
+__all__ = ["EventSource", "Filler", "ProjectionSettings"]
 
 _log = structlog.get_logger("actorkit.projection")
 
 _CLAIM: Final = (LETTER.c.id, LETTER.c.shard, LETTER.c.stream, LETTER.c.sequence, LETTER.c.state, LETTER.c.time)
 """The columns that it takes to try an event again. (The event itself may be large.)"""
 _LOOK_S: Final = 1.0
-"""How often it is looked whether a person has said something; and after a failure of a database."""
+"""The interval between checks for an operator's orders, and the wait after a database has failed."""
 _ASK_S: Final = 0.25
-"""How often whoever waits for this process asks whether another one was quicker."""
+"""The interval at which a caller that waits for this process checks whether another one was quicker."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have taken.", ["projection"])
 _LAG = Gauge("actorkit_projection_lag_seconds", "How old the oldest event was that was taken last.", ["projection"])
@@ -51,36 +51,36 @@ _ASIDE = Gauge("actorkit_projection_put_aside", "Events that could not be taken,
 
 
 class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How projections are filled."""
+    """Settings for filling projections."""
 
     events_max: int = 2_000
     """Events in one transaction. More: fewer transactions, and rows that are locked for longer."""
 
     poll_s: float = 0.02
-    """How often it is looked whether something new was stored."""
+    """The interval between checks for new events."""
 
     letters_max: int = 1_000
     """Events of one projection that were put aside. With so many it stops until there are fewer: it must be something
     else than these events."""
 
     again_s: float = 60.0
-    """After how long an event that was put aside is tried again."""
+    """The wait before an event that was put aside is tried again."""
 
     tell_at_once: int = 16
-    """How many entities' events an ``AtLeastOnce`` tells at the same time."""
+    """The number of entities whose events an ``AtLeastOnce`` tells at the same time."""
 
     tell_timeout_s: float = 30.0
-    """How long telling one may take. What has come meanwhile waits for it."""
+    """The time limit for telling one event. Events that have come meanwhile wait for it."""
 
 
-class Source(Protocol):
-    """Where events come from."""
+class EventSource(Protocol):
+    """The store and the shards from which a filler reads events."""
 
     @property
     def store(self) -> Store: ...
 
     def shards(self) -> Sequence[int]:
-        """Those of which this process takes the events."""
+        """The shards whose events this process takes."""
         ...
 
     def mark(self) -> object:
@@ -98,16 +98,16 @@ class _Page(NamedTuple):
 
 
 class _Aside(NamedTuple):
-    """By entity, its first event that cannot be taken now."""
+    """Each entity's first event that cannot be taken now."""
 
-    foreign: dict[str, Failure]
-    """Only another release has a method for it."""
-    behind: dict[str, Failure]
+    foreign: dict[str, FailedEvent]
+    """Events for which only another release has a method."""
+    behind: dict[str, FailedEvent]
     """One before it was put aside."""
 
 
 class _Behind(Exception):
-    """Why an event waits that is next."""
+    """The reason given for an event that has not failed itself, but waits behind an earlier one."""
 
 
 class Filler:
@@ -115,15 +115,15 @@ class Filler:
 
     def __init__(
         self,
-        source: Source,
+        source: EventSource,
         engine: AsyncEngine,
         output: Output,
         settings: ProjectionSettings,
-        turn: AbstractAsyncContextManager[Any],
+        write_lock: AbstractAsyncContextManager[Any],
     ) -> None:
-        """``turn`` is had while something is written."""
+        """``write_lock`` is held while something is written."""
         self._source = source
-        self._turn = turn
+        self._write_lock = write_lock
         self._engine = engine
         self._output = output
         self._settings = settings
@@ -131,18 +131,18 @@ class Filler:
         self._foreign = frozenset[str]()
         """Events that only another release has methods for."""
         self._positions: dict[int, int] = {}
-        """By shard, where its log goes on; as far as that is known."""
+        """The position at which to go on reading each shard's log, where known."""
         self._shards: set[int] = set()
-        """Those that it has looked at last."""
+        """The shards that were looked at last."""
         self._ahead: asyncio.Task[list[_Page]] | None = None
         """Reads what comes next while a full transaction is stored."""
         self._next = 0
-        """The shard that comes first the next time, so that each has its turn."""
+        """The shard that comes first the next time, so that none starves."""
         self._is_stale = False
         """Somebody may have changed where it goes on."""
         self._mark: object = None
         self._mends = self._goes_on = False
-        """It is neither paused nor lost; and there is room for more that goes wrong."""
+        """``_mends``: the projection is neither paused nor lost. ``_goes_on``: it also has room for more failures."""
         self._lost = ""
         """Set: why it cannot go on before a person has done something."""
         self._has_looked = asyncio.Event()
@@ -185,7 +185,7 @@ class Filler:
             "state": "filling",
             "shown": False,
         }
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             is_new = (await db.execute(upsert(db.dialect.name, STATE, only_new=True), row)).rowcount > 0
             others = await db.execute(
                 sa.select(STATE.c.version).where(STATE.c.name == output.name, STATE.c.version != output.version)
@@ -215,7 +215,7 @@ class Filler:
         return {each.shard: each.head for each in await self._source.store.status() if each.head}
 
     async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
-        """Its cursors and what was put aside, asked once for all who want to know it at the same time."""
+        """Reads the cursors and the events put aside, once for all concurrent callers."""
         if self._asked is None or self._asked.done():
             self._asked = asyncio.create_task(self._ask())
         return await asyncio.shield(self._asked)
@@ -273,7 +273,7 @@ class Filler:
         self._foreign = frozenset(events) - self._known
         if not events >= self._known or not state["journal"]:
             values = {"events": sorted(events | self._known), "journal": self._journal}
-            async with self._turn, self._engine.begin() as db:
+            async with self._write_lock, self._engine.begin() as db:
                 await db.execute(sa.update(STATE).where(self._mine(STATE)).values(values))
         if state["state"] == "filling" and _has(cursors, heads):
             await self._complete()
@@ -283,7 +283,7 @@ class Filler:
         name, version = self._output.name, self._output.version
         newest = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
         aside = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             shown = (await db.execute(newest)).scalar() or 0
             counts = await db.execute(aside.group_by(LETTER.c.version))
             missing = {row[0]: row[1] for row in counts}
@@ -297,7 +297,7 @@ class Filler:
     # ----------------------------------------------------------------------------------------------------- going on
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Fills the projection until cancelled."""
         await self._again(self._look_around)
         try:
             async with asyncio.TaskGroup() as group:
@@ -358,7 +358,7 @@ class Filler:
         return self._ahead is not None
 
     async def _store(self, pages: Sequence[_Page]) -> Sequence[_Page]:
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             taken = await self._move(db, pages)
             records, aside = self._sort(_records(taken), await self._waiting(db))
             await self._put_aside(db, {**aside.foreign, **await self._output.take(db, records)})
@@ -369,7 +369,7 @@ class Filler:
         async with self._engine.connect() as db:
             records, before = self._sort(_records(pages), await self._waiting(db))
         failures = await self._output.take(None, records)
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             taken = await self._move(db, pages)
             # What they waited for may be through meanwhile, and another release may have begun.
             waiting = await self._waiting(db)
@@ -421,7 +421,7 @@ class Filler:
         positions = await self._cursors()
         new = {shard: 0 for shard in shards if shard not in positions}
         if new:
-            async with self._turn, self._engine.begin() as db:
+            async with self._write_lock, self._engine.begin() as db:
                 await self._begin(db, new)
         self._positions = positions | new
 
@@ -458,23 +458,25 @@ class Filler:
             if not is_wanted and f"{record.stream.partition('/')[0]}/{record.type}" not in self._foreign:
                 continue
             if record.stream in waiting:
-                aside.behind.setdefault(record.stream, Failure(record, _Behind("it waits for what was before it")))
+                aside.behind.setdefault(record.stream, FailedEvent(record, _Behind("it waits for what was before it")))
             elif record.stream in aside.foreign:
                 continue
             elif is_wanted:
                 wanted.append(record)
             else:
-                aside.foreign[record.stream] = Failure(record, LookupError("only another release has a method for it"))
+                aside.foreign[record.stream] = FailedEvent(
+                    record, LookupError("only another release has a method for it")
+                )
         return wanted, aside
 
-    async def _put_aside(self, db: AsyncConnection, failures: Mapping[str, Failure]) -> None:
+    async def _put_aside(self, db: AsyncConnection, failures: Mapping[str, FailedEvent]) -> None:
         for stream, (_, error) in failures.items():
             if not isinstance(error, _Behind):
                 _log.error("projection.put_aside", projection=self._output.name, entity=stream, why=repr(error))
         if failures:
             await db.execute(sa.insert(LETTER), [self._letter(each) for each in failures.values()])
 
-    def _letter(self, failure: Failure) -> dict[str, Any]:
+    def _letter(self, failure: FailedEvent) -> dict[str, Any]:
         record, error = failure
         return {
             "name": self._output.name,
@@ -523,7 +525,7 @@ class Filler:
             until = (await self._cursors())[shard]
             records, last = await self._behind(letter, until)
             told = await self._take_again(None, records)
-        async with self._turn, self._engine.begin() as db:
+        async with self._write_lock, self._engine.begin() as db:
             # Until this is over nobody else moves it, nor takes up what was put aside there.
             cursor = self._mine(CURSOR), CURSOR.c.shard == shard
             await db.execute(sa.update(CURSOR).where(*cursor).values(position=CURSOR.c.position))
@@ -542,11 +544,11 @@ class Filler:
             if not failures:
                 more = await self._source.store.read_stream(stream, after=last, limit=1)
                 if more and more[0].position <= until:
-                    failures = {stream: Failure(more[0], _Behind("it is next"))}
+                    failures = {stream: FailedEvent(more[0], _Behind("it is next"))}
             await self._settle(db, now, failures.get(stream))
         return not failures
 
-    async def _take_again(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, Failure]:
+    async def _take_again(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         wanted, aside = self._sort(records, ())
         return {**aside.foreign, **await self._output.take(db, wanted)}
 
@@ -557,7 +559,7 @@ class Filler:
         records = [record for record in page if record.position <= until]
         return records, records[-1].sequence if records else after
 
-    async def _settle(self, db: AsyncConnection, letter: Mapping[str, Any], failure: Failure | None) -> None:
+    async def _settle(self, db: AsyncConnection, letter: Mapping[str, Any], failure: FailedEvent | None) -> None:
         """Writes down what became of it. What is next in its entity has a letter of its own."""
         this = LETTER.c.id == letter["id"]
         if letter["state"] == "drop":
@@ -601,7 +603,7 @@ def _records(pages: Iterable[_Page]) -> Iterator[Recorded]:
 
 
 def _positions_in(cursors: str | None) -> dict[int, int]:
-    """Positions by shard, out of a text that has them in turns."""
+    """Positions by shard, out of a text that has shards and positions alternately."""
     numbers = [*map(int, (cursors or "").split())]
     return dict(zip(numbers[::2], numbers[1::2], strict=True))
 

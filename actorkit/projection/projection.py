@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
-from actorkit.projection.events import Handler, handlers_of
+from actorkit.projection.events import EventHandler, handlers_of
 
 __all__ = ["AtLeastOnce", "Projection"]
 
@@ -41,9 +41,9 @@ class Projection:
     projection_name: ClassVar[str]
     projection_version: ClassVar[int]
     entities: ClassVar[Sequence[type[Any]]]
-    handlers: ClassVar[dict[type[Event], Handler]]
+    handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
-    """By the name under which they are shown."""
+    """The SQL tables, by the names under which they are shown."""
 
     def __init_subclass__(
         cls, *, name: str | None = None, version: int = 1, entities: Sequence[type[Any]] = (), **options: Any
@@ -89,7 +89,7 @@ class AtLeastOnce:
 
     projection_name: ClassVar[str]
     entities: ClassVar[Sequence[type[Any]]]
-    handlers: ClassVar[dict[type[Event], Handler]]
+    handlers: ClassVar[dict[type[Event], EventHandler]]
     everything: ClassVar[bool]
 
     def __init_subclass__(

@@ -16,20 +16,20 @@ from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.projection.filler import Filler, ProjectionSettings, Source
+from actorkit.projection.filler import EventSource, Filler, ProjectionSettings
 from actorkit.projection.kept import OWN, engine_of
 from actorkit.projection.outputs import Output, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.table import Table
 from actorkit.sharding.region import Region
 
-__all__ = ["Node", "Projections"]
+__all__ = ["ProjectionHost", "Projections"]
 
 _STARTS: Final = 5
 """Attempts to create tables."""
 
 
-class Node(Protocol):
+class ProjectionHost(Protocol):
     """The parts of an ``ActorSystem`` that projections need."""
 
     store: Store
@@ -50,7 +50,7 @@ class Projections:
 
     def __init__(
         self,
-        events: Node | str,
+        events: ProjectionHost | str,
         url: str,
         projections: Sequence[type[Table] | Projection | AtLeastOnce],
         *,
@@ -59,15 +59,15 @@ class Projections:
         """``url`` is as a journal's. Raises ``ConfigurationError`` for another database, ``DeclarationError`` for
         events that no entity has."""
         self.engine = engine_of(url)
-        """For queries: ``async with projections.engine.connect() as db``."""
-        source: Source = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
+        """The engine for queries: ``async with projections.engine.connect() as db``."""
+        source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
         self._store = source.store if isinstance(events, str) else None
         """Open for this alone."""
         dialect, at_once, patience_s = self.engine.dialect.name, settings.tell_at_once, settings.tell_timeout_s
         outputs = [output_of(each, dialect, at_once=at_once, patience_s=patience_s) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.
-        turn = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
-        self._fillers = {output.name: Filler(source, self.engine, output, settings, turn) for output in outputs}
+        write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
+        self._fillers = {output.name: Filler(source, self.engine, output, settings, write_lock) for output in outputs}
         if len(self._fillers) < len(outputs):
             raise ConfigurationError("two of these projections have the same name: give one another by name=...")
         self._outputs = dict(zip(projections, outputs, strict=True))
@@ -114,8 +114,8 @@ class Projections:
             await self._store.close()
 
     def table(self, table: type[Table]) -> sa.Table:
-        """For queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program, also while that
-        is filled and another one is shown."""
+        """The SQL table for queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program,
+        also while that is filled and another one is shown."""
         (sql,) = self._output(table).tables.values()
         return sql
 
@@ -154,7 +154,7 @@ class Projections:
 class _OfNode:
     """The events of a node's own shards."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ProjectionHost) -> None:
         self._node = node
 
     @property

@@ -19,12 +19,12 @@ import msgspec
 from actorkit.clock import Randomness
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.documents import NOTHING, Update, Version
-from actorkit.readmodel.messages import Ask, Digest, Message, Updates, Want
+from actorkit.readmodel.messages import Digest, DigestRequest, Message, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.tables import ReadModelCounters
 
-__all__ = ["AntiEntropy", "Changed", "Effect", "Refused", "Send"]
+__all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
 
 _DIGEST_SHARDS: Final = 8_192
 """A message about more shards travels in parts: it must fit into a message."""
@@ -34,14 +34,14 @@ _UPDATES_MAX_BYTES: Final = 1 << 28
 """The most that one peer may send before it is taken. It is hardly more than the largest shard has."""
 
 _OVERHEAD_BYTES: Final = 40
-"""Of an update, besides its data, at most."""
+"""The most that an update takes besides its data."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Update]).decode
 
 
 class Send(msgspec.Struct, frozen=True):
-    """To be sent. Where that cannot be done, ``lost_contact`` is to be called."""
+    """A message to send. If that cannot be done, call ``lost_contact``."""
 
     address: str
     message: Message
@@ -53,30 +53,30 @@ class Changed(msgspec.Struct, frozen=True):
     values: Mapping[str, bytes]
 
 
-class Refused(msgspec.Struct, frozen=True):
+class Discarded(msgspec.Struct, frozen=True):
     """A peer has sent what was thrown away."""
 
     address: str
     why: str
 
 
-Effect: TypeAlias = Send | Changed | Refused
+Effect: TypeAlias = Send | Changed | Discarded
 
 
-class _Peer:
+class _PeerProgress:
     """Knowledge of another node, and what is on its way there and here."""
 
     __slots__ = ("arrived", "asked_s", "begin", "has_answered", "leaving", "number", "pending", "sent_s")
 
     def __init__(self) -> None:
         self.has_answered = False
-        """It has said what it has."""
+        """True once the peer has sent its digest."""
         self.asked_s: float | None = None
-        """When it was asked that, unless it has answered."""
+        """The time at which the peer was asked for its digest, unless it has answered."""
         self.pending: dict[int, Version] = {}
         """Shards that it lacks something of, and how much of them it has."""
         self.number = 0
-        """Of the message that it has not heard yet; 0: none."""
+        """The number of the message that the peer has not acknowledged yet; 0: none."""
         self.sent_s = 0.0
         self.leaving = b""
         """The updates that are on their way there, and where the piece begins that was sent last."""
@@ -102,12 +102,12 @@ class AntiEntropy:
         self._settings = settings
         self._rng = rng
         self._counters = counters
-        self._peers: dict[str, _Peer] = {}
+        self._peers: dict[str, _PeerProgress] = {}
         self._numbers = 0
         self._news: set[int] = set()
         """Shards whose documents this node has changed since the last flush."""
         self._told: dict[int, Version] = {}
-        """By shard, how much of its document all peers were to be sent at the last flush."""
+        """The version of each shard's document that all peers were to be sent at the last flush."""
         self._wanted: dict[int, tuple[str, float]] = {}
         """Shards that a peer was asked for, and when."""
 
@@ -128,17 +128,17 @@ class AntiEntropy:
             self.lost_contact(address)
             del self._peers[address]
         new = sorted(wanted - self._peers.keys())
-        self._peers.update((address, _Peer()) for address in new)
+        self._peers.update((address, _PeerProgress()) for address in new)
         return [self._ask(address, now_s) for address in new]
 
     def lost_contact(self, address: str) -> None:
         """Forgets what is known of a peer: what was on its way there may not have arrived."""
         if address in self._peers:
-            self._peers[address] = _Peer()
+            self._peers[address] = _PeerProgress()
             self._wanted = {shard: asked for shard, asked in self._wanted.items() if asked[0] != address}
 
     def connected(self, address: str, now_s: float) -> list[Effect]:
-        """There is a new connection to it."""
+        """Starts over with a peer to which there is a new connection."""
         self.lost_contact(address)
         return [self._ask(address, now_s)] if address in self._peers else []
 
@@ -158,12 +158,12 @@ class AntiEntropy:
     def _ask(self, address: str, now_s: float) -> Effect:
         self._peers[address].asked_s = now_s
         self._counters.rounds += 1
-        return Send(address, Ask(self._generation(), now_s))
+        return Send(address, DigestRequest(self._generation(), now_s))
 
     # --------------------------------------------------------------------------------------------------------- sending
 
     def changed(self, shard: int) -> None:
-        """This node has changed its document of the shard."""
+        """Notes that this node has changed its document of the shard."""
         self._news.add(shard)
 
     def flush(self, now_s: float) -> list[Effect]:
@@ -176,7 +176,7 @@ class AntiEntropy:
         self._news.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
-    def _send_to(self, address: str, peer: _Peer, now_s: float) -> list[Effect]:
+    def _send_to(self, address: str, peer: _PeerProgress, now_s: float) -> list[Effect]:
         """The next piece of what it lacks, if it has heard the last one."""
         if peer.number:
             return []
@@ -192,8 +192,8 @@ class AntiEntropy:
         piece, more = peer.leaving[peer.begin : end], end < len(peer.leaving)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
-    def _missing(self, peer: _Peer, size_max: int) -> bytes:
-        """As many updates as fit, or a single one that is larger."""
+    def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
+        """Encodes updates that the peer lacks: as many as fit, or a single larger one."""
         updates: list[Update] = []
         size = 0
         while peer.pending:
@@ -221,7 +221,7 @@ class AntiEntropy:
             return []
         if message.generation != self._generation():
             return [self._refused(address, "the store has gone back since one of us has opened it")]
-        if isinstance(message, Ask):
+        if isinstance(message, DigestRequest):
             answers = self._answer(address, message, now_s)
             # Perhaps it has just heard of this node, and did not listen to what it was sent before.
             return answers if peer.has_answered else [*answers, *self.connected(address, now_s)]
@@ -234,7 +234,7 @@ class AntiEntropy:
         peer.pending.update(message.known)
         return self._send_to(address, peer, now_s)
 
-    def _answer(self, address: str, question: Ask, now_s: float) -> list[Effect]:
+    def _answer(self, address: str, question: DigestRequest, now_s: float) -> list[Effect]:
         shards = self._catalog.shards
         effects: list[Effect] = []
         for first in range(0, shards, _DIGEST_SHARDS):
@@ -243,7 +243,7 @@ class AntiEntropy:
             effects.append(Send(address, Digest(self._generation(), question.asked_s, states, end < shards)))
         return effects
 
-    def _take_digest(self, address: str, peer: _Peer, digest: Digest, now_s: float) -> list[Effect]:
+    def _take_digest(self, address: str, peer: _PeerProgress, digest: Digest, now_s: float) -> list[Effect]:
         # What is missing here is most likely on its way from its writer, but not from before there was a connection.
         patience_s = _ON_ITS_WAY_S if peer.has_answered else 0.0
         # All that was committed before the question was on its way to the answer.
@@ -265,7 +265,7 @@ class AntiEntropy:
                 known[shard] = self._catalog.version(shard)
         return known
 
-    def _take_updates(self, address: str, peer: _Peer, message: Updates, now_s: float) -> list[Effect]:
+    def _take_updates(self, address: str, peer: _PeerProgress, message: Updates, now_s: float) -> list[Effect]:
         if message.begin == 0:
             peer.arrived.clear()
         if message.begin != len(peer.arrived):
@@ -301,6 +301,6 @@ class AntiEntropy:
             effects.append(Changed(values))
         return True
 
-    def _refused(self, address: str, why: str) -> Refused:
+    def _refused(self, address: str, why: str) -> Discarded:
         self._counters.updates_refused += 1
-        return Refused(address, why)
+        return Discarded(address, why)

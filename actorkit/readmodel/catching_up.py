@@ -9,18 +9,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Final, NamedTuple
 
 import structlog
 
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
-from actorkit.readmodel import background
 from actorkit.readmodel.journal_reader import JournalReader
 
-__all__ = ["CatchingUp"]
+__all__ = ["CatchingUp", "start_task"]
 
 _log = structlog.get_logger("actorkit.readmodel")
 _RETRY_FIRST_S: Final = 0.1
@@ -61,9 +60,9 @@ class CatchingUp:
         self._loop = asyncio.get_running_loop()
         self._shards: dict[int, _TakenOver] = {}
         self._streams: dict[str, object] = {}
-        """With a mark for each wish to have it read: a later one is not met by a reading that began before it."""
+        """The streams to read, each with a mark of its latest request, which an earlier read does not satisfy."""
         self._read_to: dict[int, int] = {}
-        """By shard, up to where its log was read."""
+        """The position up to which each shard's log was read."""
         self._has_failed = False
         self._task: asyncio.Task[None] | None = None
 
@@ -89,7 +88,7 @@ class CatchingUp:
 
     def _begin(self) -> None:
         if self._task is None:
-            self._task = background.start(self._read_all(), "catching-up", self._fatal)
+            self._task = start_task(self._read_all(), "catching-up", self._fatal)
 
     async def stop(self) -> None:
         if self._task is not None:
@@ -114,7 +113,7 @@ class CatchingUp:
             self._task = None
 
     async def _try(self, reading: Awaitable[None]) -> None:
-        """What cannot be read holds up nothing else, and is tried again."""
+        """Awaits a read. One that fails holds up no other, and is tried again."""
         try:
             await reading
         except JournalFailed:
@@ -163,3 +162,18 @@ class CatchingUp:
         await self._reader.read_stream(stream)
         if self._streams[stream] is wish:
             del self._streams[stream]
+
+
+def start_task(
+    work: Coroutine[Any, Any, None], name: str, fatal: Callable[[JournalFailed], None]
+) -> asyncio.Task[None]:
+    """Starts a task without which the read model would grow old unnoticed: if it crashes, ``fatal`` is told."""
+
+    def ended(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _log.critical("readmodel.crashed", task=task.get_name(), exc_info=error)
+            fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
+
+    task = asyncio.get_running_loop().create_task(work, name=f"actorkit.readmodel.{name}")
+    task.add_done_callback(ended)
+    return task

@@ -22,10 +22,9 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
-from actorkit.readmodel.entry import Entry
 from actorkit.readmodel.ordered import Keys, Order, Selection
 
-__all__ = ["Found", "Indexes"]
+__all__ = ["Entry", "Found", "Indexes"]
 
 V = TypeVar("V")
 
@@ -33,6 +32,13 @@ _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _SORTING: Final = 3
 """Sorting a key takes about so many times what looking at it does."""
+
+
+class Entry(NamedTuple, Generic[V]):
+    """A value, and the version of the entity that it shows."""
+
+    value: V
+    version: int
 
 
 class Found(NamedTuple, Generic[V]):
@@ -46,7 +52,7 @@ _NO_KEYS: Final = Keys()
 
 
 class _KeysInRange:
-    """Those keys whose value lies in a range."""
+    """The keys whose value lies in a range."""
 
     __slots__ = ("_first", "_last", "_pairs", "_range", "_values")
 
@@ -78,7 +84,7 @@ class _KeysInRange:
         return sorted([key for _, key in self._pairs[self._first : self._last]])
 
 
-class _Index(Protocol):
+class _FieldIndex(Protocol):
     def put(self, key: str, before: Any, after: Any) -> None:
         """The entry's value was ``before`` and is ``after`` now; ``None``: there was or is no entry."""
         ...
@@ -286,8 +292,8 @@ class Indexes(Generic[V]):
         values = {field.name: _ByValue(field) for field in declared.fields if not field.ordered}
         ranges = {field.name: _ByRange(field) for field in declared.fields if field.ordered}
         self._ranges = ranges
-        self._by_field: Mapping[str, _Index] = {**values, **ranges}
-        self._indexes: tuple[_Index, ...] = (*values.values(), *ranges.values())
+        self._by_field: Mapping[str, _FieldIndex] = {**values, **ranges}
+        self._indexes: tuple[_FieldIndex, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
 
@@ -371,7 +377,7 @@ class Indexes(Generic[V]):
                 found[key] = entry
         return Found(found, False)
 
-    def _index(self, field: str) -> _Index:
+    def _index(self, field: str) -> _FieldIndex:
         index = self._by_field.get(field)
         if index is None:
             known = ", ".join(self._by_field) or "none"

@@ -19,12 +19,11 @@ from actorkit.loops import check_loop
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.readmodel.catching_up import CatchingUp
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.journal_reader import JournalReader
-from actorkit.readmodel.replicator import Messenger, Ownership, Replicator
+from actorkit.readmodel.replicator import Messenger, OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
-from actorkit.readmodel.tables import Tables
+from actorkit.readmodel.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
 
 __all__ = ["ReadModel"]
@@ -53,7 +52,7 @@ class ReadModel:
         self._tables = Tables(self.counters)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
-        """For experts."""
+        """The exchange of values with other nodes; for experts."""
         self._started = False
         self._catching_up = CatchingUp(
             store,
@@ -82,8 +81,8 @@ class ReadModel:
         self._types[entity_type.name] = entity_type
         self._tables.add(entity_type)
 
-    def replicate(self, messenger: Messenger, ownership: Ownership) -> None:
-        """From now on what others publish comes from them; all types have been added."""
+    def replicate(self, messenger: Messenger, ownership: OwnedShards) -> None:
+        """Sets up the exchange of published values with other nodes. Call it after all types have been added."""
         self.replicator = Replicator(
             messenger,
             ownership,
@@ -125,7 +124,7 @@ class ReadModel:
 
     @property
     def oldest_s(self) -> float:
-        """For how long, at most, something may have been committed elsewhere that is not shown here.
+        """The greatest possible age of a commit elsewhere that is not shown here.
 
         Infinite before it has been heard of.
         """
@@ -143,7 +142,7 @@ class ReadModel:
             self.replicator.published(shard, table.prefix + id, stamped(stamp, b"" if shown is None else shown.data))
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """This process owns the shard now, which others may have written before; its log ends at ``head``."""
+        """Catches up on a shard that this process has taken over from others; its log ends at ``head``."""
         self._catching_up.taken_over(shard, epoch, head)
 
     def _caught_up(self, shard: int, epoch: int, head: int) -> None:

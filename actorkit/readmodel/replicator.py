@@ -15,14 +15,14 @@ import structlog
 from actorkit.clock import Clock, Randomness
 from actorkit.errors import JournalError, JournalFailed, WireError
 from actorkit.journal.protocols import ShardStatus, Store
-from actorkit.readmodel import background
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
-from actorkit.readmodel.messages import Ask, Digest, Updates, Want
+from actorkit.readmodel.catching_up import start_task
+from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.tables import ReadModelCounters
 
-__all__ = ["Messenger", "Ownership", "Replicator"]
+__all__ = ["Messenger", "OwnedShards", "Replicator"]
 
 M = TypeVar("M", bound=msgspec.Struct)
 
@@ -48,7 +48,7 @@ class Messenger(Protocol):
     def send(self, address: str, message: msgspec.Struct) -> bool: ...
 
 
-class Ownership(Protocol):
+class OwnedShards(Protocol):
     """The facts about this node's shards that replication needs."""
 
     def owned_since(self, shard: int) -> int:
@@ -66,7 +66,7 @@ class Replicator:
     def __init__(
         self,
         messenger: Messenger,
-        ownership: Ownership,
+        ownership: OwnedShards,
         *,
         store: Store,
         clock: Clock,
@@ -97,15 +97,15 @@ class Replicator:
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
-        """When it was computed, and what it was."""
+        """The cache of ``oldest_s``: the time at which it was computed, and its value."""
         self._say_again_s = float("-inf")
         self._tasks: list[asyncio.Task[None]] = []
-        for message_type in (Ask, Digest, Updates, Want):
+        for message_type in (DigestRequest, Digest, Updates, Want):
             messenger.register(message_type, self._take)
 
     def start(self) -> None:
         for work, name in ((self._rounds(), "rounds"), (self._note_positions(), "positions")):
-            self._tasks.append(background.start(work, name, self._fatal))
+            self._tasks.append(start_task(work, name, self._fatal))
 
     async def stop(self) -> None:
         """Sends what has changed last, as far as that goes without waiting, and ends."""
@@ -131,13 +131,12 @@ class Replicator:
     # ------------------------------------------------------------------------------------------------------- this node
 
     def published(self, shard: int, key: str, data: bytes) -> None:
-        """This node has found out a new value by itself. Where its document has not begun yet, that will begin with
-        it."""
+        """Records a new value from this node. If the shard's document has not begun yet, it will begin with it."""
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
     def begin(self, shard: int, epoch: int, position: int) -> None:
-        """This node has taken the shard over under that epoch, and shows its log up to the position."""
+        """Begins the document of a shard taken over under that epoch, whose log is shown up to the position."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
 
@@ -146,7 +145,7 @@ class Replicator:
         return self._core.expects(shard)
 
     def oldest_s(self) -> float:
-        """For how long, at most, something may have been committed anywhere that is not shown here."""
+        """The greatest possible age of a commit anywhere that is not shown here."""
         now_s = self._clock.lease_s()
         if now_s - self._oldest[0] > _AGE_KEPT_S:
             self._oldest = now_s, self.catalog.oldest_s(now_s)
@@ -212,7 +211,7 @@ class Replicator:
                 continue
             for status in statuses:
                 self._note_position(status)
-                # It looks at every entity in memory: others have their turn between two shards.
+                # It looks at every entity in memory: other tasks run between two shards.
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:

@@ -10,22 +10,42 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+import msgspec
+
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.stamp import STAMP_BYTES, stamp_in, view_version_of
 
-__all__ = ["Table", "Tables"]
+__all__ = ["ReadModelCounters", "Tables", "ViewTable"]
 
 
-class Table(NamedTuple):
+class ReadModelCounters(msgspec.Struct):
+    """Counts of the work of replicating the tables since the start of the node, for metrics."""
+
+    rounds: int = 0
+    """Peers asked what they have."""
+    updates_sent: int = 0
+    update_bytes_sent: int = 0
+    updates_received: int = 0
+    update_bytes_received: int = 0
+    updates_refused: int = 0
+    """Messages that could not be used and were thrown away."""
+    gaps: int = 0
+    """Updates that built on something that was missed; it was asked for."""
+    values_refused: int = 0
+    """Values that do not fit the type declared here."""
+    adopted: int = 0
+    """Shards whose values were read up to the end of their logs after taking them over."""
+
+
+class ViewTable(NamedTuple):
     """The values that one method publishes, of all entities of its type."""
 
     published: Published[Any, Any]
     values: LwwMap[Any]
     prefix: str
-    """Of its keys: ``type/view/``."""
+    """The prefix of its keys: ``type/view/``."""
 
 
 class Tables:
@@ -33,14 +53,14 @@ class Tables:
 
     def __init__(self, counters: ReadModelCounters) -> None:
         self._counters = counters
-        self._by_prefix: dict[str, Table] = {}
+        self._by_prefix: dict[str, ViewTable] = {}
 
     def add(self, entity_type: EntityType) -> None:
         """Keeps what the type publishes from now on."""
         for name, view in entity_type.published.items():
             prefix = f"{entity_type.name}/{name}/"
             values: LwwMap[Any] = LwwMap(view_version=view.version, indexed=view.indexed)
-            self._by_prefix.setdefault(prefix, Table(view, values, prefix))
+            self._by_prefix.setdefault(prefix, ViewTable(view, values, prefix))
 
     @property
     def views(self) -> int:
@@ -48,7 +68,7 @@ class Tables:
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 
-    def get(self, type: str, view: str) -> Table | None:
+    def get(self, type: str, view: str) -> ViewTable | None:
         """The table of a published method, if it was added."""
         return self._by_prefix.get(f"{type}/{view}/")
 
@@ -60,7 +80,7 @@ class Tables:
             if table is not None:
                 self._show(table, key[view_end:], stamp_in(data), data[STAMP_BYTES:])
 
-    def _show(self, table: Table, id: str, stamp: int, payload: bytes) -> None:
+    def _show(self, table: ViewTable, id: str, stamp: int, payload: bytes) -> None:
         shown: Any = None
         if payload:
             try:
@@ -74,6 +94,6 @@ class Tables:
         table.values.put(id, stamp, shown)
 
     def close(self) -> None:
-        """Nothing changes any more: whoever follows a view gets to its end."""
+        """Closes all tables: the followers of each view come to its end."""
         for table in self._by_prefix.values():
             table.values.close()

@@ -10,14 +10,41 @@ import msgspec
 
 from actorkit.errors import WireError
 from actorkit.remoting.association import Association, AssociationState
-from actorkit.remoting.counters import RemotingCounters
 from actorkit.remoting.transport import Link
 
-__all__ = ["Connection", "Owner"]
+__all__ = ["Connection", "ConnectionOwner", "RemotingCounters"]
 
 
-class Owner(Protocol):
-    """Whom a connection belongs to."""
+class RemotingCounters(msgspec.Struct):
+    """Counts over all connections of a node, for metrics. Each only ever grows."""
+
+    messages_sent: int = 0
+    messages_received: int = 0
+    frames_sent: int = 0
+    frames_received: int = 0
+    bytes_sent: int = 0
+    bytes_received: int = 0
+    messages_not_accepted: int = 0
+    """``send`` said False: the outbox was full, or the peer cannot be reached at the moment."""
+    messages_discarded: int = 0
+    """Accepted, and never written: the connection broke, or none could be made."""
+    messages_dropped: int = 0
+    """Received, and of no declared type or not as declared."""
+    receivers_failed: int = 0
+    """A receiver of messages, or of events, raised an exception: a defect."""
+    connected: int = 0
+    reconnected: int = 0
+    """Connections to addresses to which there had been one before."""
+    disconnected: int = 0
+    unreachable: int = 0
+    handshakes_failed: int = 0
+    """Connections that others began and that came to nothing."""
+    connections_turned_away: int = 0
+    """Connections refused by the limits on their rate and number."""
+
+
+class ConnectionOwner(Protocol):
+    """The owner of a connection, which decides about the peer and is told of each change."""
 
     def met(self, connection: Connection) -> None:
         """The other end has said who it is: ``association.prove`` or ``end``."""
@@ -28,7 +55,7 @@ class Owner(Protocol):
         ...
 
     def opened(self, connection: Connection) -> None:
-        """It is open."""
+        """Notes that the connection is open."""
         ...
 
     def arrived(self, connection: Connection, messages: Sequence[msgspec.Struct]) -> None:
@@ -40,11 +67,11 @@ class Owner(Protocol):
         ...
 
     def drain(self, connection: Connection) -> None:
-        """There is room for more frames."""
+        """Sends waiting messages, now that there is room for more frames."""
         ...
 
     def ended(self, connection: Connection) -> None:
-        """It is over. Told once; nothing comes after it."""
+        """Notes that the connection has ended. Called once, and last."""
         ...
 
 
@@ -57,7 +84,13 @@ class Connection:
     )
 
     def __init__(
-        self, link: Link, association: Association, owner: Owner, counters: RemotingCounters, *, stalled_max_s: float
+        self,
+        link: Link,
+        association: Association,
+        owner: ConnectionOwner,
+        counters: RemotingCounters,
+        *,
+        stalled_max_s: float,
     ) -> None:
         """``stalled_max_s`` is how long the other end may take nothing."""
         self.link = link
@@ -146,7 +179,7 @@ class Connection:
         self.finish()
 
     def finish(self) -> None:
-        """After the association has ended: closes the link and tells the owner."""
+        """Closes the link and tells the owner, after the association has ended."""
         if self._ended:
             return
         self._ended = True

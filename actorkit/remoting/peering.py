@@ -16,14 +16,13 @@ import structlog
 
 from actorkit.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
-from actorkit.remoting.admission import Admission
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState
-from actorkit.remoting.connection import Connection
-from actorkit.remoting.counters import RemotingCounters
+from actorkit.remoting.connection import Connection, RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
-from actorkit.remoting.handshake import NONCE_BYTES, Local, Reason
+from actorkit.remoting.handshake import NONCE_BYTES, Local, RefusalReason
 from actorkit.remoting.route import Route, RouteInput, RouteState
+from actorkit.remoting.security import Admission
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Link, LinkHandler, Transport
 from actorkit.wire.codec import Codec
@@ -37,11 +36,11 @@ _log = structlog.get_logger("actorkit.remoting")
 
 
 class Upper(Protocol):
-    """Whom peering tells what comes."""
+    """The layer above peering, which gets its messages and events."""
 
     @property
     def receivers(self) -> Mapping[type[msgspec.Struct], Callable[[Peer, Any], None]]:
-        """Who takes messages of each declared type."""
+        """The receiver of each declared type of message."""
         ...
 
     @property
@@ -70,7 +69,7 @@ class _Dial:
 
 
 class Peering:
-    """All connections of one node. Implements ``Acceptor`` and ``Owner``."""
+    """All connections of one node. Implements ``Acceptor`` and ``ConnectionOwner``."""
 
     def __init__(
         self,
@@ -158,7 +157,7 @@ class Peering:
         return True
 
     def _sent_promptly(self, route: Route, payload: bytes) -> bool:
-        """Where calls come and go one at a time, a message does not wait for others that could go with it."""
+        """Sends a message without batching if calls come and go one at a time. False: it was not sent."""
         connection = self.open.get(route.address)
         if connection is None or not connection.prompt or not connection.writable_now:
             return False
@@ -166,14 +165,14 @@ class Peering:
         return True
 
     def at(self, address: str) -> Peer | None:
-        """Who is at the other end of the connection to that address, if there is one."""
+        """The peer connected at that address, if any."""
         connection = self.open.get(self._aliases.get(address, address))
         return None if connection is None else connection.association.peer
 
     # --------------------------------------------------------------------------------------------------------- routes
 
     def _route(self, address: str) -> Route | None:
-        """None: too many addresses are in use."""
+        """Finds or makes the route to an address; ``None``: too many addresses are in use."""
         address = self._aliases.get(address, address)
         route = self.routes.get(address)
         if route is None:
@@ -361,10 +360,10 @@ class Peering:
         self._aliases.pop(peer.address, None)
         route = self._route(peer.address) if self._running and peer.address != self._local.address else None
         if route is None:
-            association.refuse(Reason.BUSY, f"there is no room for a peer at {peer.address}")
+            association.refuse(RefusalReason.BUSY, f"there is no room for a peer at {peer.address}")
             return
         if not self._upper.expects(peer.address):
-            association.refuse(Reason.UNEXPECTED, f"nobody is known here at {peer.address}")
+            association.refuse(RefusalReason.UNEXPECTED, f"nobody is known here at {peer.address}")
             return
         current = self.open.get(peer.address)
         existing = None
@@ -376,7 +375,7 @@ class Peering:
         greeting = dial is not None and dial.connection is not None
         # What others have greeted us with in its name, and not proved, has no effect.
         if not admits(self._local.node, incoming, existing, greeting=greeting):
-            association.refuse(Reason.DUPLICATE, "there is another connection between these two nodes")
+            association.refuse(RefusalReason.DUPLICATE, "there is another connection between these two nodes")
             return
         self._abandon(peer.address, "the peer's own connection came first")
         if current is not None:
@@ -428,7 +427,7 @@ class Peering:
         address = next((address for address, dial in self._dials.items() if dial.connection is connection), None)
         if address is not None:
             route, dial = self.routes[address], self._dials[address]
-            if association.reason in (Reason.DUPLICATE, Reason.UNEXPECTED):
+            if association.reason in (RefusalReason.DUPLICATE, RefusalReason.UNEXPECTED):
                 del self._dials[address]
                 route.step(RouteInput.YIELDED)
                 self._wait(route, self._settings.handshake_timeout_s, self._waited_in_vain)

@@ -1,8 +1,8 @@
 """Lives: one run of a workflow in a test, through one process or, where that dies, through two.
 
 What a dead process leaves is what it has stored, and what it has done outside. So two moments between which neither
-has changed are the same death, and there are only as many **boundaries** as there are appends, and turns of functions
-marked with ``@step``.
+has changed are the same death, and there are only as many **boundaries** as there are appends, and waits and ends of
+functions marked with ``@step``.
 
 Everything runs on virtual time, from one seed. So all runs of a story are alike up to the death, which is checked.
 """
@@ -41,13 +41,13 @@ _SHARDS: Final = 4
 _TRIES_MAX: Final = 1_000
 """Hours of one failure after the other."""
 _SETTLES_S: Final = 1.0
-"""What entities have sent each other has arrived so long after the run has ended."""
+"""The time after the end of a run within which messages between entities have arrived."""
 
 Part: TypeAlias = Callable[[ActorSystem], Awaitable[object]]
 
 
 class Story(msgspec.Struct, frozen=True, kw_only=True):
-    """What happens in each run."""
+    """The script that each run follows."""
 
     start: Call[Any]
     before: Part | None = None
@@ -62,21 +62,21 @@ class Story(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Acts:
-    """What functions marked with ``@step`` have done, each by its name and step key."""
+    """The record of the calls of functions marked with ``@step``, by name and step key."""
 
     def __init__(self) -> None:
         self.begun: Counter[tuple[str, str]] = Counter()
-        """How often each has begun."""
+        """The number of times that each step has begun."""
         self.asked_key: set[tuple[str, str]] = set()
-        """Those that have asked for their key."""
+        """The steps that have asked for their key."""
 
     @property
     def names(self) -> Counter[str]:
-        """How many steps each function was."""
+        """The number of steps of each function."""
         return Counter(name for name, _ in self.begun)
 
 
-class _Journal(MemoryJournal):
+class _ReportingJournal(MemoryJournal):
     """Stores one append after the other, and says so: another store may have any of them in one batch."""
 
     def __init__(self, stored: Callable[[Append], Awaitable[None]]) -> None:
@@ -103,7 +103,7 @@ class Lives:
         self.history: list[NewEvent] = []
         """The events of the run."""
         self.workflow: Workflow[Any, Any]
-        self.journal = _Journal(self._stored)
+        self.journal = _ReportingJournal(self._stored)
         self._story = story
         self._run = str(story.start.pid)
         self._dies_at = dies_at
@@ -114,11 +114,11 @@ class Lives:
         self._life: asyncio.Future[bool]
         """True: all is over. False: the process has died."""
         self._counts = False
-        """From the start of the run to its end."""
+        """True from the start of the run to its end, while boundaries are counted."""
         self._has_begun = False
         self._is_alone = story.meanwhile is None
         self._note: RunNote | None = None
-        """What the table of runs says of it."""
+        """The run's entry in the table of runs."""
         self._changed: asyncio.Event
 
     def run(self) -> None:
@@ -234,7 +234,7 @@ class Lives:
 
         under_key.set(asked)
         try:
-            result = await _Turns(call.begin(), partial(self._dies, f"{name} was under way"))
+            result = await _ReportingWaits(call.begin(), partial(self._dies, f"{name} was under way"))
         except Exception as error:
             await self._pass(f"{name} had raised {type(error).__name__}")
             raise
@@ -266,7 +266,7 @@ class Lives:
         return True
 
 
-class _Turns:
+class _ReportingWaits:
     """Awaits a coroutine, and says each time that it has run and waits again."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], waits: Callable[[], object]) -> None:

@@ -30,12 +30,12 @@ __all__ = [
     "Beginning",
     "CancelledBefore",
     "Ended",
-    "History",
     "Late",
+    "PendingSignal",
     "Phase",
-    "Signal",
+    "RunHistory",
+    "RunStatus",
     "Situation",
-    "Status",
     "Told",
     "chained",
 ]
@@ -54,14 +54,14 @@ class Phase:
 
     RUNNING: Final = "running"
     WAITING: Final = "waiting"
-    """For a signal, or for its time: it is in nobody's memory."""
+    """The run waits for a signal or a timer, and is in no node's memory."""
     HELD: Final = "held"
     """The code has failed, or does not fit what has happened: it goes on with the next release, or ``retry``."""
     DONE: Final = "done"
     REFUSED: Final = "refused"
-    """It was refused or cancelled, and what it had done is undone."""
+    """The run was refused or cancelled, and its steps are undone."""
     STUCK: Final = "stuck"
-    """It was refused, and something that it had done could not be undone: for people."""
+    """The run was refused, and a step could not be undone: a person has to look at it."""
 
 
 class Late(Rejected, code="actorkit.run-late", remembered=False):
@@ -80,7 +80,7 @@ class Beginning(msgspec.Struct, frozen=True):
     digest: bytes
 
 
-class Signal(msgspec.Struct, frozen=True):
+class PendingSignal(msgspec.Struct, frozen=True):
     """A signal that the body has not heard."""
 
     number: int
@@ -98,7 +98,7 @@ class Advance(msgspec.Struct, frozen=True):
     phase: str
     count: int = 0
     outcomes: bytes = b""
-    """So many outcomes, as a MessagePack array."""
+    """The ``count`` new outcomes, as a MessagePack array."""
     heard: tuple[int, ...] = ()
     """The signals among them."""
     committed: bool = False
@@ -108,14 +108,14 @@ class Advance(msgspec.Struct, frozen=True):
     tries: int = 0
     why: str = ""
     wake_us: int = 0
-    """When its next timer is due, of one that leaves memory; 0: it has none."""
+    """The time of the next timer of a run that leaves memory; 0: it has none."""
     result: bytes = b""
     refusal: bytes = b""
     not_undone: tuple[tuple[str, str], ...] = ()
     parts: tuple[bytes, ...] = ()
     """The parts that it has published."""
     said: int = 0
-    """So many of these by the body itself."""
+    """The number of these parts that the body itself has published."""
     again: Beginning | None = None
 
 
@@ -125,7 +125,7 @@ class Situation(msgspec.Struct, frozen=True):
     began_at: int
     """The sequence of the event that its history begins with."""
     version: int
-    """Of the entity."""
+    """The entity's version."""
     told: int
     chain: bytes
     """The digest of all outcomes."""
@@ -133,17 +133,17 @@ class Situation(msgspec.Struct, frozen=True):
     waits: tuple[tuple[str, bytes], ...]
     published: int
     said: int
-    signals: tuple[Signal, ...]
+    signals: tuple[PendingSignal, ...]
     is_over: bool
 
 
-class Status(msgspec.Struct, frozen=True):
-    """How far a run is."""
+class RunStatus(msgspec.Struct, frozen=True):
+    """The phase of a run, and the signals that it waits for."""
 
     phase: str
     """``running``, ``waiting``, ``held``, ``done``, ``refused`` or ``stuck``; empty: it was never started."""
     why: str
-    """Why it does not go on, or was refused; for people."""
+    """The reason why the run does not go on, or was refused; for people."""
     waits: dict[str, str]
     """The signals that it waits for, each with the digest of what it has to be about; that may be empty."""
 
@@ -164,16 +164,16 @@ class Told(Event):
     """The body was told something."""
 
     count: int
-    """So many outcomes; 0: it goes on in the next event."""
+    """The number of outcomes; 0: their bytes continue in the next event."""
     outcomes: bytes
 
 
 class Committed(Event):
-    """There is no way back."""
+    """The run has committed: there is no way back."""
 
 
 class Superseded(Event):
-    """It is to begin anew, with other arguments, when it has ended."""
+    """The run is to begin anew, with other arguments, when it has ended."""
 
     version: int
     arguments: bytes
@@ -195,25 +195,25 @@ class Heard(Event):
 
 
 class Waits(Event):
-    """It waits for these signals."""
+    """The run waits for these signals."""
 
     signals: tuple[tuple[str, bytes], ...]
     rests: bool
-    """It does nothing else."""
+    """True if the run does nothing but wait."""
 
 
-class Published(Event):
-    """It has said something, before it has ended."""
+class PartsPublished(Event, name="Published"):
+    """The run has published parts before its end."""
 
     first: int
     """The offset of the first part."""
     parts: tuple[bytes, ...]
     said: int
-    """So many of them by its body, which says them again when it is run again."""
+    """The number of parts from the body itself, which publishes them again when it is replayed."""
 
 
-class Held(Event):
-    """It cannot go on with this code."""
+class RunHeld(Event, name="Held"):
+    """The run cannot go on with this code."""
 
     why: str
 
@@ -226,7 +226,7 @@ class NotUndone(Event):
 
 
 class Ended(Event):
-    """It has returned, or was refused."""
+    """The run has returned, or was refused."""
 
     result: bytes
     refusal: bytes
@@ -241,13 +241,13 @@ class RunState(State):
     chain: bytes = b""
     committed: bool = False
     signalled: int = 0
-    signals: list[Signal] = field(default_factory=list[Signal])
+    signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     waits: tuple[tuple[str, bytes], ...] = ()
     not_undone: int = 0
     published: int = 0
     said: int = 0
     next: Beginning | None = None
-    """Its next beginning, for when it has ended."""
+    """The next beginning, for when the run has ended."""
     result: bytes = b""
     refusal: bytes = b""
 
@@ -277,7 +277,7 @@ class RunState(State):
     def signal(self, event: Signalled) -> None:
         self.phase = Phase.RUNNING
         self.signalled += 1
-        self.signals.append(Signal(self.signalled, event.name, event.value, event.about))
+        self.signals.append(PendingSignal(self.signalled, event.name, event.value, event.about))
 
     @applies(Heard)
     def hear(self, event: Heard) -> None:
@@ -288,13 +288,13 @@ class RunState(State):
         self.waits = event.signals
         self.phase = Phase.WAITING if event.rests else Phase.RUNNING
 
-    @applies(Published)
-    def publish(self, event: Published) -> None:
+    @applies(PartsPublished)
+    def publish(self, event: PartsPublished) -> None:
         self.published += len(event.parts)
         self.said += event.said
 
-    @applies(Held)
-    def hold(self, event: Held) -> None:
+    @applies(RunHeld)
+    def hold(self, event: RunHeld) -> None:
         self.phase, self.why = Phase.HELD, event.why
 
     @applies(NotUndone)
@@ -317,10 +317,20 @@ class RunState(State):
         return self.phase in (Phase.DONE, Phase.REFUSED, Phase.STUCK)
 
 
-class History(
+class RunHistory(
     PersistentActor[
         RunState,
-        Began | Told | Committed | Superseded | Signalled | Heard | Waits | Published | Held | NotUndone | Ended,
+        Began
+        | Told
+        | Committed
+        | Superseded
+        | Signalled
+        | Heard
+        | Waits
+        | PartsPublished
+        | RunHeld
+        | NotUndone
+        | Ended,
     ]
 ):
     """One run. Each workflow has a subclass of its own, named as the workflow is."""
@@ -376,21 +386,21 @@ class History(
 
     @command
     def go_on(self) -> None:
-        """It is time for it to go on: a timer is due, or somebody wants a held run to be tried again."""
+        """Wakes the run: a timer is due, or somebody wants a held run to be tried again."""
         if self.state.phase and not self.state.is_over:
             self.context.note = RunNote(Phase.RUNNING, active=True)
 
     @query
-    def status(self) -> Status:
+    def status(self) -> RunStatus:
         state = self.state
         why = state.why
         if state.phase == Phase.HELD and not all(signal.name for signal in state.signals):
             why += "; it was cancelled, and hears of that once its code lets it go on"
-        return Status(state.phase, why, {name: about.hex() for name, about in state.waits})
+        return RunStatus(state.phase, why, {name: about.hex() for name, about in state.waits})
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
-        """Its result and its refusal, one of which is empty; ``None``: it has not ended."""
+        """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
         state = self.state
         if not state.phase:
             raise Rejected("there is no run of this id")
@@ -435,7 +445,7 @@ class History(
             self.emit(Heard(number))
         if to.parts:
             for n, parts in enumerate(_in_pieces(to.parts)):
-                self.emit(Published(state.published, parts, 0 if n else to.said))
+                self.emit(PartsPublished(state.published, parts, 0 if n else to.said))
         if to.waits != state.waits or to.phase == Phase.WAITING:
             self.emit(Waits(to.waits, to.phase == Phase.WAITING))
         if to.again is not None:
@@ -443,7 +453,7 @@ class History(
             self._begin(msgspec.structs.replace(to.again, digest=state.digest))
             return True
         if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, to.why):
-            self.emit(Held(to.why))
+            self.emit(RunHeld(to.why))
         for step, why in to.not_undone:
             self.emit(NotUndone(step, why))
         phase = to.phase
@@ -463,7 +473,7 @@ class History(
         )
         return phase != to.phase and phase == Phase.RUNNING
 
-    def _is_awaited(self, signal: Signal) -> bool:
+    def _is_awaited(self, signal: PendingSignal) -> bool:
         return not signal.name or any(
             name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
         )

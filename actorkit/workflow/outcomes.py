@@ -12,7 +12,15 @@ import msgspec
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
-__all__ = ["CANCELLED", "TIME", "Outcome", "decode_outcomes", "encode_outcomes", "refusal_as_stored", "stored_refusal"]
+__all__ = [
+    "CANCELLED",
+    "TIME",
+    "StepOutcome",
+    "decode_outcomes",
+    "encode_outcomes",
+    "refusal_as_stored",
+    "stored_refusal",
+]
 
 TIME: Final = "time"
 """The name of the outcome that only says how late it is."""
@@ -20,25 +28,25 @@ CANCELLED: Final = "cancelled"
 """The name of the outcome that somebody wants the run to end."""
 
 
-class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One thing that the body was told."""
 
     name: str
-    """Of the step: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
+    """The step's name: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
     number: int
     """Counts the steps of that name in the run, from 1."""
     digest: bytes
-    """Of the step's arguments."""
+    """The digest of the step's arguments."""
     at_us: int
     """The time that the body sees from then on, in microseconds since 1970 UTC."""
     reply: bytes = b""
-    """As MessagePack."""
+    """The step's reply, as MessagePack."""
     refusal: bytes = b""
     """Set: the step was refused."""
 
 
 encode_outcomes: Final = msgspec.msgpack.Encoder().encode
-decode_outcomes: Final = msgspec.msgpack.Decoder(list[Outcome]).decode
+decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 
 
 def refusal_as_stored(refusal: Rejected) -> bytes:

@@ -10,7 +10,7 @@ from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding, check_size
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, History, Status
+from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory, RunStatus
 from actorkit.workflow.outcomes import stored_refusal
 from actorkit.workflow.parts import Part
 from actorkit.workflow.run import digest_of
@@ -20,12 +20,12 @@ __all__ = ["RunReference"]
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_handlers: Final = entity_type_of(History).handlers
+_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 @runtime_checkable
 class Listener(Protocol):
-    """Where runs can be listened to."""
+    """A context in which runs can be listened to."""
 
     def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
         """Yields what the run has said from that offset on, and what it says, until it has ended."""
@@ -108,8 +108,8 @@ class RunReference(Generic[P, R]):
         """
         return self._call("cancel")
 
-    def status(self) -> Coroutine[Any, Any, Status]:
-        """How far it is."""
+    def status(self) -> Coroutine[Any, Any, RunStatus]:
+        """Asks for the run's phase, and the signals that it waits for."""
         return self._call("status")
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:

@@ -24,7 +24,7 @@ from actorkit.sharding.shard import Shard
 from actorkit.workflow.drive import Drive
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.execution import FunctionCall
-from actorkit.workflow.history import Began, Ended, History, Phase, Signalled
+from actorkit.workflow.history import Began, Ended, Phase, RunHistory, Signalled
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Tail
 from actorkit.workflow.settings import WorkflowSettings
@@ -37,8 +37,8 @@ _PAGE: Final = 1_000
 _AGAIN_S: Final = 0.1
 _LOOK_AROUND_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
-_codec: Final = entity_type_of(History).codec
-_handlers: Final = entity_type_of(History).handlers
+_codec: Final = entity_type_of(RunHistory).codec
+_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 class Runner:
@@ -74,11 +74,11 @@ class Runner:
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._looks_around = False
-        """While anything runs here."""
+        """True while ``_look_around`` is scheduled: as long as any run is under way here."""
         self._closed = False
 
     def start(self) -> None:
-        """From now on the runs of all shards that are served here go on."""
+        """Starts taking up the runs of all shards that are served here."""
         self.begin_task(self._take_up_active())
 
     def _look_around(self) -> None:
@@ -114,7 +114,7 @@ class Runner:
 
     @property
     def under_way(self) -> int:
-        """For metrics: the number of runs in memory."""
+        """The number of runs in memory, for metrics."""
         return len(self._drives)
 
     def tell(self, pid: PersistenceId, command: str) -> asyncio.Future[Any]:
@@ -129,7 +129,7 @@ class Runner:
         self._has_unread.set()
 
     def evicted(self, shard: Shard) -> None:
-        """Whoever has the shard next goes on with its runs."""
+        """Lets go of the shard's runs: its next owner goes on with them."""
         for drive in list(self._drives.values()):
             if drive.shard is shard:
                 drive.start_over()

@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Refused, Send
+from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Effect, Send
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.counters import ReadModelCounters
 from actorkit.readmodel.messages import Message, Updates
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import sequence_of, stamp_in, stamp_of, stamped
+from actorkit.readmodel.tables import ReadModelCounters
 from actorkit.testing.simulation.randomness import SeededRandomness
 from tests.virtual_time import VirtualTime
 
@@ -59,7 +59,7 @@ class Node:
             elif isinstance(effect, Changed):
                 for key, data in effect.values.items():
                     self.show(key, stamp_in(data))
-            elif isinstance(effect, Refused):
+            elif isinstance(effect, Discarded):
                 self.refused.append(effect.why)
 
     def flush_later(self) -> None:

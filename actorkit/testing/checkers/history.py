@@ -18,7 +18,7 @@ import msgspec
 
 from actorkit.errors import Overloaded, Rejected, Unavailable
 
-__all__ = ["History", "HistoryError", "Operation", "Outcome", "Recorder", "plain"]
+__all__ = ["History", "HistoryError", "Operation", "Outcome", "Recorder", "Violation", "plain"]
 
 _FORMAT: Final = 1
 
@@ -29,7 +29,7 @@ class HistoryError(ValueError):
     def __init__(self, line: int, why: str) -> None:
         super().__init__(line, why)
         self.line = line
-        """From 1."""
+        """The number of the line, from 1."""
         self.why = why
 
     def __str__(self) -> str:
@@ -40,7 +40,7 @@ class Outcome(enum.Enum):
     """The end of an operation for its caller."""
 
     REPLIED = "replied"
-    """With its reply: it has taken effect."""
+    """Answered with a reply: it has taken effect."""
     REJECTED = "rejected"
     """Refused by the actor: that is an answer too, and must have been right."""
     NOT_EXECUTED = "not_executed"
@@ -53,7 +53,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One call as its caller saw it."""
 
     number: int
-    """Its own within the history, from 1."""
+    """The operation's number within the history, from 1."""
     client: str
     """The caller: it does one thing after the other, unless it says otherwise by overlapping operations."""
     entity: str
@@ -141,21 +141,6 @@ class History(msgspec.Struct, frozen=True):
             operations.append(operation)
         return cls(tuple(operations), header.seed, header.ran)
 
-    @classmethod
-    def merged(cls, histories: Sequence[History]) -> History:
-        """One history of several recorders, whose clocks must agree.
-
-        Which of two recorders' events came first within a microsecond is not known: such operations are concurrent.
-        """
-        operations = [
-            msgspec.structs.replace(operation, invoked_order=0, completed_order=0)
-            for history in histories
-            for operation in history.operations
-        ]
-        operations.sort(key=lambda each: (each.invoked_us, each.client, each.number))
-        numbered = (msgspec.structs.replace(each, number=number) for number, each in enumerate(operations, 1))
-        return cls(tuple(numbered), None, "; ".join(history.ran for history in histories if history.ran))
-
 
 def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
     try:
@@ -165,7 +150,7 @@ def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
 
 
 def _wrong(operation: Operation, seen: set[int]) -> str | None:
-    """Why an operation that can be decoded makes no sense, or ``None``."""
+    """The reason why a decoded operation makes no sense, or ``None``."""
     if operation.number in seen:
         return f"operation {operation.number} was there before"
     if operation.completed_us is None:
@@ -285,3 +270,17 @@ class Recorder:
     def history(self, *, seed: int | None = None, ran: str = "") -> History:
         """All of it up to now; what has not ended yet is of unknown outcome."""
         return History(tuple(self._operations), seed, ran)
+
+
+class Violation(msgspec.Struct, frozen=True):
+    """A checker's finding: the promise that is broken, where, and the evidence."""
+
+    invariant: str
+    """The letter of the invariant (A to I, as in ``docs/guarantees.md``), or the promise (P1 to P13)."""
+    subject: str
+    """The subject: an entity, a shard, a node."""
+    what: str
+    """The fault, in a sentence that says what was expected too."""
+
+    def __str__(self) -> str:
+        return f"[{self.invariant}] {self.subject}: {self.what}"

@@ -1,11 +1,11 @@
 """SimulatedStore: a journal store on a machine of its own, with all that goes wrong there and on the way.
 
-A request travels, waits for its turn if it writes, is written, synced and answered; each step takes time drawn from
+A request travels, waits in line if it writes, is written, synced and answered; each step takes time drawn from
 the seed, and at each step it may come to grief. What is acknowledged has been synced, unless ``StoreSettings.sync``
 says otherwise: that, ``fence``, ``expect`` and ``settle`` are there to check that the checkers notice.
 
-Every node has a ``Connection`` of its own, which is what it takes for its ``Store``. A request that has left goes on
-by itself: cancelling the call that sent it, or killing the process, does not recall it.
+Every node has a ``StoreConnection`` of its own, which is what it takes for its ``Store``. A request that has left goes
+on by itself: cancelling the call that sent it, or killing the process, does not recall it.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     import asyncio
     from random import Random
 
-    from actorkit.testing.simulation.connection import Connection
+    from actorkit.testing.simulation.connection import StoreConnection
 
-__all__ = ["Request", "SimulatedStore", "StoreFaults", "StoreSettings"]
+__all__ = ["SimulatedStore", "StoreFaults", "StoreRequest", "StoreSettings"]
 
 Span = tuple[float, float]
 """A delay in seconds: at least, at most."""
@@ -43,7 +43,7 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
     write_s: Span = (0.000_2, 0.002)
     sync_s: Span = (0.000_5, 0.008)
     timeout_s: float = 5.0
-    """After this a call without an answer fails at the caller, uncertain where it would have changed something."""
+    """The time after which an unanswered call fails at the caller; as uncertain, if it is a write."""
     append_timeout_s: float = 30.0
     """The same for appends, for which the group-commit writer has a time limit of its own."""
     payload_max_bytes: int = 1 << 20
@@ -65,7 +65,7 @@ class StoreFaults:
         self.slowness = 1.0
         """Reads, writes and syncs take this many times as long."""
         self.full = False
-        """There is no space: writes fail, and surely nothing is stored."""
+        """True if the disk is full: writes fail, and surely nothing is stored."""
         self.write_error = 0.0
         """EIO while writing: the caller cannot know whether it is stored, and whether it is shows after a crash."""
         self.sync_error = 0.0
@@ -75,7 +75,7 @@ class StoreFaults:
         """Numbers of writes (from 1, over the whole run) that fail so."""
         self.fail_sync: set[int] = set()
         self.lost_answer = 0.0
-        """It is done, but the caller learns only that the connection broke, or nothing."""
+        """The chance that a request is executed, and its caller learns only of a broken connection, or nothing."""
         self.late_append = 0.0
         """The append reaches the store seconds later, when its writer has given it up and perhaps read without it."""
         self.late_s: Span = (5.0, 25.0)
@@ -88,14 +88,14 @@ class StoreFaults:
         """Nodes that do not reach the store; true: they are told at once, false: silence."""
 
 
-class Request:
+class StoreRequest:
     """One call on its way."""
 
     __slots__ = ("args", "connection", "future", "method", "options", "sent_s", "shifts")
 
     def __init__(
         self,
-        connection: Connection,
+        connection: StoreConnection,
         method: str,
         args: tuple[Any, ...],
         options: dict[str, Any],
@@ -153,15 +153,15 @@ class SimulatedStore:
         self._random = random
         self.secret = random.randbytes(32)
         self._process = loop.new_process("store")
-        self._queue: deque[Request] = deque()
-        self._serving: Request | None = None
+        self._queue: deque[StoreRequest] = deque()
+        self._serving: StoreRequest | None = None
         self._written = False
         """True if what is being served has reached the disk, and may be found there after a crash."""
         self._limbo: Write | None = None
         """A write that failed: absent until a crash, which may bring it back, or until a later one has synced."""
-        self._open_requests: dict[Request, None] = {}
+        self._open_requests: dict[StoreRequest, None] = {}
         """Requests whose answer has not left."""
-        self._lost: dict[Request, None] = {}
+        self._lost: dict[StoreRequest, None] = {}
         """Requests whose caller waits for what will not come."""
         self._sync_scheduled = False
         self._refused: set[bytes] = set()
@@ -173,8 +173,8 @@ class SimulatedStore:
 
     # ------------------------------------------------------------------------------------------------------- requests
 
-    def send(self, request: Request) -> None:
-        """For connections: the request leaves."""
+    def send(self, request: StoreRequest) -> None:
+        """Sends a connection's request on its way to the store."""
         faults, random = self.faults, self._random
         self._open_requests[request] = None
         delay_s = self._drawn(self.settings.travel_s)
@@ -195,7 +195,7 @@ class SimulatedStore:
         else:
             self.loop.call_in(self._process, delay_s, self._arrive, request)
 
-    def _lose(self, request: Request) -> None:
+    def _lose(self, request: StoreRequest) -> None:
         """Nobody will answer it: its caller finds out by itself."""
         self._open_requests.pop(request, None)
         self._lost[request] = None
@@ -205,7 +205,7 @@ class SimulatedStore:
             request.connection.process, left_s, self._settle, request, request.broken("the store does not answer")
         )
 
-    def _arrive(self, request: Request) -> None:
+    def _arrive(self, request: StoreRequest) -> None:
         connection = request.connection
         if connection.generation not in (0, self.disk.generation):
             self._answer(request, JournalFailed("the store has gone back to an older copy: this process must end"))
@@ -216,17 +216,17 @@ class SimulatedStore:
         else:
             self.loop.call_in(self._process, self._slow(self.settings.read_s), self._read, request)
 
-    def _read(self, request: Request) -> None:
+    def _read(self, request: StoreRequest) -> None:
         if self.faults.read_error and self._random.random() < self.faults.read_error:
             self.did["read_errors"] += 1
             self._answer(request, JournalUnavailable("input/output error while reading"))
         else:
             self._execute(request, lambda: self.disk.read(*self._parts(request)))
 
-    def _parts(self, request: Request) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
+    def _parts(self, request: StoreRequest) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
         return request.method, request.args, request.options
 
-    def _execute(self, request: Request, do: Callable[[], Any]) -> None:
+    def _execute(self, request: StoreRequest, do: Callable[[], Any]) -> None:
         try:
             result = do()
         except JournalError as error:
@@ -291,8 +291,8 @@ class SimulatedStore:
             return
         self._commit(request)
 
-    def _commit(self, request: Request) -> None:
-        """It is visible from now on."""
+    def _commit(self, request: StoreRequest) -> None:
+        """Applies a write, which is visible from now on."""
         method, args, options = self._parts(request)
         refused = self._refused_ones(args[0]) if method == "append" else []
         if refused:
@@ -333,7 +333,7 @@ class SimulatedStore:
                 self._refused.add(batch[number].metadata)
         return sorted(refused)
 
-    def _noted(self, request: Request, batch: list[Append], results: list[AppendResult]) -> list[AppendResult]:
+    def _noted(self, request: StoreRequest, batch: list[Append], results: list[AppendResult]) -> list[AppendResult]:
         for append, result in zip(batch, results, strict=True):
             self.note(
                 f"store: append of {request.connection.node}: {append.stream} {append.expected}+{len(append.events)} "
@@ -353,7 +353,7 @@ class SimulatedStore:
 
     # -------------------------------------------------------------------------------------------------------- answers
 
-    def _answer(self, request: Request, result: Any) -> None:
+    def _answer(self, request: StoreRequest, result: Any) -> None:
         if self.faults.unreachable.get(request.connection.node) is False:
             self._lose(request)
             return
@@ -361,8 +361,8 @@ class SimulatedStore:
         delay_s = self._drawn(self.settings.travel_s)
         self.loop.call_in(request.connection.process, delay_s, self._settle, request, result)
 
-    def _settle(self, request: Request, result: Any) -> None:
-        """In the caller's process: the answer has come, or is not waited for any longer."""
+    def _settle(self, request: StoreRequest, result: Any) -> None:
+        """Ends a request in the caller's process: its answer has come, or is not waited for any longer."""
         self._lost.pop(request, None)
         if request.future.done():
             return
@@ -408,13 +408,13 @@ class SimulatedStore:
         self.on_crash()
 
     def start(self) -> None:
-        """It is up again, with what a crash has left."""
+        """Starts the store again, with the data that a crash has left."""
         if not self.up:
             self._process = self.loop.new_process("store")
             self.note("store: is up again")
 
     def heal(self) -> None:
-        """Nothing is wrong any more: it is up, and whoever waits for what will not come is told that it will not."""
+        """Ends all faults, starts the store, and fails the requests whose answers were lost."""
         self.faults = StoreFaults()
         self.start()
         for request in list(self._lost):
@@ -446,7 +446,7 @@ class SimulatedStore:
         self.note(f"store: {owner} takes {taken}")
 
     def create(self, shards: int | None) -> int:
-        """For connections: opens or creates it, and says how many shards it has."""
+        """Opens or creates the store for a connection, and returns its number of shards."""
         if not self.disk.created:
             wanted = SHARDS_DEFAULT if shards is None else shards
             self.disk.write(Write("open", (wanted,), {}))

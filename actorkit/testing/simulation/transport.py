@@ -36,7 +36,7 @@ class TcpSettings(msgspec.Struct, frozen=True, kw_only=True):
     buffer_bytes: int = 1 << 18
     """Sent and not acknowledged, beyond which the sender is to wait."""
     connections: int = 64
-    """So many links of one node overtake each other; beyond, some share their order."""
+    """The number of one node's links that can overtake each other; beyond, some share their order."""
 
 
 class _Segment(msgspec.Struct, frozen=True, array_like=True):
@@ -69,7 +69,7 @@ class SimulatedTransport:
         self._network = network
         self._address = address
         self._acceptor: Acceptor | None = None
-        self._links: dict[str, _Link] = {}
+        self._links: dict[str, _SimulatedLink] = {}
         self._seen: deque[str] = deque(maxlen=1000)
         self._life = f"{address}/{loop.now_s!r}"
         self._made = 0
@@ -86,7 +86,7 @@ class SimulatedTransport:
         """Raises ``ConnectionFailed``."""
         self._made += 1
         order = 1 + self._made % self.settings.connections
-        link = _Link(self, address, f"{self._life}/{self._made}", order=order, expected=0)
+        link = _SimulatedLink(self, address, f"{self._life}/{self._made}", order=order, expected=0)
         link.connecting = self.loop.create_future()
         link.opened = opened
         self._links[link.connection] = link
@@ -108,8 +108,8 @@ class SimulatedTransport:
         """Sends a segment on its way; whether it arrives nobody knows."""
         self._network.send(self._address, target, _encode(segment), connection=order)
 
-    def forget(self, link: _Link) -> None:
-        """It is over; later segments of it are answered with a reset."""
+    def forget(self, link: _SimulatedLink) -> None:
+        """Forgets a link that has ended; its later segments are answered with a reset."""
         self._links.pop(link.connection, None)
 
     def _receive(self, source: str, data: bytes) -> None:
@@ -130,7 +130,7 @@ class SimulatedTransport:
         self._seen.append(segment.connection)
         self._made += 1
         order = 1 + self._made % self.settings.connections
-        link = _Link(self, source, segment.connection, order=order, expected=1)
+        link = _SimulatedLink(self, source, segment.connection, order=order, expected=1)
         self._links[segment.connection] = link
         self.put(source, _Segment("accept", segment.connection), link.order)
         link.handler = acceptor.accept(link)
@@ -141,7 +141,7 @@ class SimulatedTransport:
             link.broke(f"nobody listens at {target}")
 
 
-class _Link:
+class _SimulatedLink:
     """One end of one connection. What is not acknowledged stays in ``_unacknowledged`` and is sent again."""
 
     def __init__(
@@ -177,7 +177,7 @@ class _Link:
         return not self._waits_for_room
 
     def trust(self) -> None:
-        """Nothing is limited here."""
+        """Does nothing: a simulated link has no limit to lift."""
 
     def close(self, *, abort: bool = False) -> None:
         if self._forgotten or (self._closing and not abort):
