@@ -32,8 +32,8 @@ from actorkit.node import ActorSystem, run
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
+from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_range, by_window
-from actorkit.persistence.past import Past
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View

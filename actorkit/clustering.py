@@ -27,7 +27,7 @@ _AROUND_PAYLOAD_BYTES = 1 << 16
 """The most that a message has besides a payload of the journal: names, ids, traces."""
 
 
-class Nowhere:
+class NoTransport:
     """The ``Transport`` of a process whose journal nobody else can open: there is nobody to talk to."""
 
     private = True
@@ -73,7 +73,9 @@ class Clustering:
         listen = listen or f"{store.local_host}:0"
         host, _, port = listen.rpartition(":")
         if transport is None:
-            transport = AiohttpTransport(settings.remoting, tls=tls) if store.capabilities.multi_process else Nowhere()
+            transport = (
+                AiohttpTransport(settings.remoting, tls=tls) if store.capabilities.multi_process else NoTransport()
+            )
         self.remoting = Remoting(
             node=node,
             address=advertise or f"{store.local_host if is_any_address(listen) else host}:{port}",

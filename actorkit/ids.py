@@ -9,9 +9,11 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import NamedTuple, NewType
 
+import msgspec
+
 from actorkit.errors import InvalidId
 
-__all__ = ["ENTITY_ID_MAX_CHARS", "ActorPath", "Epoch", "NodeId", "PersistenceId", "ShardId", "shard_of"]
+__all__ = ["ENTITY_ID_MAX_CHARS", "ActorPath", "Epoch", "NodeId", "PersistenceId", "ShardId", "Trace", "shard_of"]
 
 ShardId = NewType("ShardId", int)
 """0 to shards - 1."""
@@ -72,3 +74,14 @@ class NodeId(NamedTuple):
 def shard_of(stream: str, shards: int) -> ShardId:
     """The shard of a stream: the same in every process, on every machine, for ever."""
     return ShardId(int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big") % shards)
+
+
+class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The place of a message in the story it belongs to."""
+
+    correlation: str = ""
+    """The id of the story: the same for everything that one request caused. Empty: the command's own id."""
+    causation: str = ""
+    """The id of the command that directly caused this one."""
+    trace_parent: str = ""
+    """A W3C Trace Context ``traceparent``, where one came in."""

@@ -32,8 +32,8 @@ from actorkit.operations.port import OperationsPort
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.known_forms import KnownForms, read_forms
-from actorkit.persistence.past import Past, read_past
 from actorkit.persistence.published import Published
 from actorkit.persistence.services import Counters, EntityServices
 from actorkit.persistence.snapshot_writer import SnapshotWriter
@@ -260,9 +260,9 @@ class ActorSystem:
             unread=self.read_model.unread,
         )
         self.courier = Courier(self.region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
-        messenger = self.clustering.remoting
-        listening = Listening(self.region, self.store, messenger, owner=self._owner)
-        self._ends = Ends(self.region, messenger, listening, shards=self.store.shards, owner=self._owner)
+        remoting = self.clustering.remoting
+        listening = Listening(self.region, self.store, remoting, owner=self._owner)
+        self._ends = Ends(self.region, remoting, listening, shards=self.store.shards, owner=self._owner)
         self.runner = Runner(
             self.region, self.store, self._ends, listening, clock=self._clock, settings=self.settings.workflows
         )

@@ -125,7 +125,8 @@ class Node:
         )
         entity_type = entity_type_of(Shown)
         self.model.add(entity_type)
-        self.model.replicate(Messenger(network, name), self)
+        remoting: Any = Messenger(network, name)
+        self.model.replicate(remoting, self)
         self.view: View[Availability] = self.model.view(entity_type, Shown.availability)
         self.replicator = self.model.replicator
         assert self.replicator is not None

@@ -69,7 +69,7 @@ class Node:
         self._network = network
         self._names = names
         self._others = [other for other in names if other != name]
-        self._messenger = Messenger(network, name)
+        self._messenger: Any = Messenger(network, name)
         self._held: set[str] = set()
         """Reservations of pools that are here."""
         self._waiting: dict[int, asyncio.Future[bool]] = {}

@@ -18,9 +18,7 @@ PROJECT = Path(__file__).parent.parent
 PACKAGE = PROJECT / "actorkit"
 
 LAYERS: tuple[frozenset[str], ...] = (
-    frozenset(
-        {"errors", "problems", "ids", "clock", "deadlines", "loops", "bare_loop", "tracing", "log_writer", "logs"}
-    ),
+    frozenset({"errors", "problems", "ids", "clock", "deadlines", "loops", "bare_loop", "log_writer", "logs"}),
     frozenset({"wire", "journal"}),
     frozenset({"persistence", "remoting"}),
     frozenset({"cluster"}),
@@ -112,11 +110,10 @@ SHELLS: dict[str, str] = {
     "readmodel/replicator": "sends and receives, flushes and checks on timers",
     "readmodel/changes": "waits on the loop for the next change",
     "readmodel/view": "waits for a write on the loop, within a deadline",
-    "sharding/cluster_sharding": "waits on the loop until shards are handed over",
+    "sharding/cluster_sharding": "hands shards off in tasks, and waits for that",
     "sharding/courier": "wakes by the loop's timer when something is due, and reads it in a task",
     "sharding/inbox": "looks for what was posted in tasks, by the loop's timer",
     "sharding/incoming": "answers when a call's future ends",
-    "sharding/ownership": "hands shards off in tasks",
     "sharding/router": "wakes routing by the loop's timers",
     "sharding/entities": "sweeps on the loop for entities that are idle",
     "remoting/aiohttp_transport": "aiohttp's WebSockets and their sockets",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 import structlog
@@ -21,10 +21,10 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
+from actorkit.remoting.remoting import Remoting
 
-__all__ = ["Cluster", "Look", "Messenger", "ShardOwner"]
+__all__ = ["Cluster", "Look", "ShardOwner"]
 
-M = TypeVar("M", bound=msgspec.Struct)
 
 _log = structlog.get_logger("actorkit.cluster")
 _INCARNATION_BYTES = 8
@@ -36,21 +36,6 @@ _GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 class Look(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
     """The store has something new about the members."""
-
-
-class Messenger(Protocol):
-    """The part of remoting that membership needs."""
-
-    @property
-    def address(self) -> str:
-        """The address at which this process is reached; empty: it has none."""
-        ...
-
-    def register(self, message_type: type[M], receive: Callable[[Any, M], None]) -> None: ...
-
-    def send(self, address: str, message: msgspec.Struct, *, urgent: bool) -> bool:
-        """Connects where there is no connection. What is ``urgent`` does not wait behind what others send."""
-        ...
 
 
 class ShardOwner(Protocol):
@@ -70,7 +55,7 @@ class Cluster:
 
     def __init__(
         self,
-        messenger: Messenger,
+        remoting: Remoting,
         store: Store,
         *,
         node: NodeId,
@@ -81,7 +66,7 @@ class Cluster:
         labels: dict[str, str] | None = None,
         settings: ClusterSettings = ClusterSettings(),  # noqa: B008 - frozen
     ) -> None:
-        self._messenger = messenger
+        self._remoting = remoting
         self._store = store
         self._clock = clock
         self._randomness = randomness
@@ -108,14 +93,14 @@ class Cluster:
         self._valid_until_s = float("-inf")
         self.changes: Counter[MemberChange] = Counter()
         """The number of changes of each kind, for metrics."""
-        messenger.register(Look, lambda peer, look: self.look())
+        remoting.register(Look, lambda peer, look: self.look())
 
     def _born(self, node: NodeId) -> Membership:
         self._say_joining_s = self._clock.lease_s() + self._settings.lease_s
         return Membership(
             self._clock.lease_s(),
             node,
-            self._messenger.address,
+            self._remoting.address,
             owns=self._owns,
             labels=self._labels,
             settings=self._settings,
@@ -177,7 +162,7 @@ class Cluster:
     # --------------------------------------------------------------------------------------------------- its life
 
     def start(self, owner: ShardOwner) -> None:
-        """Begins to announce this node. The messenger has to be able to send."""
+        """Begins to announce this node. The remoting has to be able to send."""
         self._owner = owner
         self._task = asyncio.get_running_loop().create_task(self._live(), name="actorkit.cluster")
         self._task.add_done_callback(self._ended)
@@ -347,8 +332,8 @@ class Cluster:
 
     def _send(self, addresses: Iterable[str]) -> None:
         for address in sorted(set(addresses)):
-            if address and address != self._messenger.address:
-                self._messenger.send(address, Look(), urgent=True)
+            if address and address != self._remoting.address:
+                self._remoting.send(address, Look(), urgent=True)
 
     def _tell(self) -> None:
         before, self._members = self._members, self._core.members

@@ -71,7 +71,7 @@ class _StoredShard:
         self.active: set[str] = set()
 
 
-class _Due:
+class _DueRow:
     """A lane with its messages by number, ascending, or a reminder with its call under ``at_us``."""
 
     __slots__ = ("at_us", "calls", "shard", "tries")
@@ -117,7 +117,7 @@ class MemoryJournal:
         self._members: dict[str, Presence] = {}
         """In the order in which they have joined."""
         self._joined = 0
-        self._due: dict[tuple[str, bool], dict[str, _Due]] = {}
+        self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
         """By stream and whether it is a lane, then by name."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
         """With the sender's shard and the message's number."""
@@ -322,24 +322,24 @@ class MemoryJournal:
         """Stores the append's reminders, messages and lanes."""
         shard, stream = append.shard, append.stream
         for name, at_us, call in append.reminders:
-            self._set_due((stream, name, False), _Due(shard, at_us, {at_us: call}) if at_us else None)
+            self._set_due((stream, name, False), _DueRow(shard, at_us, {at_us: call}) if at_us else None)
         for index, sending in enumerate(append.sends):
             target, call = sending.target, sending.call
             due = self._find((stream, target, True))
             if due is None:
-                due = _Due(shard, append.time_us, {})
+                due = _DueRow(shard, append.time_us, {})
                 self._set_due((stream, target, True), due)
             due.calls[head << NUMBER_BITS | index] = call
         for target, at_us, tries in append.lanes:
             due = self._find((stream, target, True))
             if due is not None:
-                self._set_due((stream, target, True), _Due(shard, at_us, due.calls, tries))
+                self._set_due((stream, target, True), _DueRow(shard, at_us, due.calls, tries))
 
-    def _find(self, name: _Name) -> _Due | None:
+    def _find(self, name: _Name) -> _DueRow | None:
         stream, other, lane = name
         return self._due.get((stream, lane), {}).get(other)
 
-    def _set_due(self, name: _Name, due: _Due | None) -> None:
+    def _set_due(self, name: _Name, due: _DueRow | None) -> None:
         """Sets, moves or deletes what is due under a name."""
         stream, other, lane = name
         rows = self._due.setdefault((stream, lane), {})
@@ -401,9 +401,9 @@ class MemoryJournal:
             return False
         refused, shard, number = self._refused.pop(id)
         lane = refused.sender, refused.target, True
-        due = self._find(lane) or _Due(shard, refused.time_us, {})
+        due = self._find(lane) or _DueRow(shard, refused.time_us, {})
         calls = dict(sorted([*due.calls.items(), (number, refused.call)]))
-        self._set_due(lane, _Due(shard, min(due.at_us, refused.time_us), calls))
+        self._set_due(lane, _DueRow(shard, min(due.at_us, refused.time_us), calls))
         return True
 
     async def drop_refused(self, id: int) -> bool:

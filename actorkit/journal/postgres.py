@@ -22,7 +22,7 @@ from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable
 from actorkit.journal import postgres_reads as reads
 from actorkit.journal import postgres_rows
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
-from actorkit.journal.postgres_append import Appender
+from actorkit.journal.postgres_append import PostgresAppender
 from actorkit.journal.postgres_connections import Connection, Connections, Contradiction
 from actorkit.journal.postgres_schema import (
     FUNCTIONS,
@@ -128,8 +128,8 @@ class PostgresJournal:
         self._generation = 0
         self._timeline = 1
         self._rest = self._members = self._appends = self._inbox = self._connections(1)
-        self._appender: Appender | None = None
-        self._append_turn = asyncio.Lock()
+        self._appender: PostgresAppender | None = None
+        self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
 
     def _connections(self, most: int) -> Connections:
@@ -157,8 +157,8 @@ class PostgresJournal:
         # Two for the member: an acquisition may wait for appends, its announcements may not.
         self._rest, self._members, self._appends = rest, self._connections(2), self._connections(1)
         self._inbox = self._connections(1)
-        self._appender = Appender(self._appends, shards=self.shards, settings=self._settings)
-        self._append_turn = asyncio.Lock()
+        self._appender = PostgresAppender(self._appends, shards=self.shards, settings=self._settings)
+        self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
 
     async def _prepare(self, connection: Connection, shards: int | None) -> dict[str, Any]:
@@ -254,7 +254,7 @@ class PostgresJournal:
             raise JournalUnavailable(f"{self._appends.place}: {self._appends_waiting} batches are waiting already")
         self._appends_waiting += 1
         try:
-            async with self._append_turn:
+            async with self._append_lock:
                 if self._appender is None:
                     raise JournalUnavailable(f"{self._appends.place}: the journal is not open")
                 return await self._appender.append(batch)

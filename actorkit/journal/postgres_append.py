@@ -33,7 +33,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["Appender"]
+__all__ = ["PostgresAppender"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -54,7 +54,7 @@ _APPEND_ONE = """
 """The same for a single record that comes alone, as where one caller asks after the other: that is half the work."""
 
 
-class Appender:
+class PostgresAppender:
     """Stores one batch after another; never two at once."""
 
     def __init__(self, connections: Connections, *, shards: int, settings: PostgresSettings) -> None:
@@ -190,7 +190,7 @@ class _Plan:
         """Messages and reminders that the batch itself has sent, set or handled so far: are they there?"""
 
     def add(self, batch: Sequence[Append], refused: dict[int, str]) -> list[AppendResult]:
-        """Decides about each append in its turn. ``refused``: why some are never stored, by their places."""
+        """Decides about each append, in order. ``refused``: why some are never stored, by their places."""
         results: list[AppendResult] = []
         shards, streams, heads = self._shards, self._streams, self._heads
         for n, append in enumerate(batch):

@@ -12,7 +12,6 @@ import os
 import sqlite3
 import threading
 from collections.abc import Awaitable, Collection, Mapping, Sequence
-from functools import partial
 from itertools import starmap
 from operator import attrgetter
 from pathlib import Path
@@ -48,7 +47,7 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite_append import Appender
+from actorkit.journal.sqlite_append import SqliteAppender
 from actorkit.journal.sqlite_errors import read_error
 from actorkit.journal.sqlite_events import IS_SMALL, READ_EVENTS, READ_LOGS, READ_STARTS, page_of, records_of, starts_of
 from actorkit.journal.sqlite_process import AppendHelper
@@ -106,10 +105,10 @@ class SqliteJournal:
         self._writer: SqliteWriter | None = None
         self._reader: aiosqlite.Connection | None = None
         self._reads = 0
-        self._appender = Appender(shards=0, settings=settings)
+        self._appender = SqliteAppender(shards=0, settings=settings)
         self._helper = AppendHelper(str(self._file), settings)
         self._snapshots: _SnapshotGroup | None = None
-        self._snapshots_turn = asyncio.Lock()
+        self._snapshots_lock = asyncio.Lock()
 
     @property
     def file(self) -> Path:
@@ -129,7 +128,7 @@ class SqliteJournal:
         try:
             self.shards, self.generation, self.secret = await writer.open(shards)
             check_finished(str(self._file), self.generation, copy_of)
-            self._appender = Appender(shards=self.shards, settings=self._settings)
+            self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
             writer.connection.on_rollback(self._appender.forget)
             self._reader = await self._connect_reader()
             await self._helper.open(writer.connection.failed_elsewhere)
@@ -228,8 +227,7 @@ class SqliteJournal:
         if writer is not None and writer.connection.failed is None:
             process = self._helper.ready_for(len(batch))
             if process is not None:
-                # The thread finds out which append it is that cannot be handed over, and refuses that one.
-                return process.append(batch, partial(self._append, batch))
+                return process.append(batch)
         return self._append(batch)
 
     async def _append(self, batch: Sequence[Append]) -> list[AppendResult]:
@@ -342,7 +340,7 @@ class SqliteJournal:
     # ---------------------------------------------------------------------------------------------------- snapshots
 
     async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
-        """Snapshots that wait for the same turn are stored in one transaction."""
+        """Snapshots that wait together are stored in one transaction."""
         group = self._snapshots
         if group is None:
             group = self._snapshots = _SnapshotGroup()
@@ -356,7 +354,7 @@ class SqliteJournal:
         await asyncio.shield(group.task)
 
     async def _save_snapshots(self, group: _SnapshotGroup) -> None:
-        async with self._snapshots_turn:
+        async with self._snapshots_lock:
             self._snapshots = None
             await self._open_writer().run(
                 lambda db: tables.save_snapshots(db, group.snapshots),

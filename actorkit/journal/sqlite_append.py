@@ -36,7 +36,7 @@ from actorkit.journal.sqlite_owed import Owed
 from actorkit.journal.sqlite_runs import store_runs
 from actorkit.journal.sqlite_schema import POSITION_BITS, insert_many
 
-__all__ = ["Appender"]
+__all__ = ["SqliteAppender"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -50,7 +50,7 @@ _LOAD_STREAMS = f"""SELECT name, id, coalesce((SELECT max(sequence) FROM record 
     FROM stream WHERE name IN ({", ".join("?" * _NAMES_AT_ONCE)})"""  # noqa: S608 - our own constants
 
 
-class Appender:
+class SqliteAppender:
     """Stores batches; used in the writer's thread, inside its transactions."""
 
     def __init__(self, *, shards: int, settings: SqliteSettings) -> None:

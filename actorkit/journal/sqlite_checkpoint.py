@@ -27,7 +27,6 @@ class Checkpointer:
         self._file = file
         self._settings = settings
         self._pages = 0
-        self._oversize_pages = 0
 
     def wrote(self, pages: int) -> None:
         """Counts what a transaction has written."""

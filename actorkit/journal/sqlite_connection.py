@@ -1,6 +1,6 @@
 """The connection that writes to a SQLite file: one transaction at a time, and what its failures mean.
 
-Used by one thread, while it has the process's turn at the file (``sqlite_lock``).
+Used by one thread, while it has the lock (``sqlite_lock``).
 """
 
 from __future__ import annotations
@@ -164,7 +164,7 @@ class WriterConnection:
         return error
 
     def checkpoint(self) -> None:
-        """Checkpoints if it is time to; called after a transaction was answered, under the same turn."""
+        """Checkpoints if it is time to; called after a transaction was answered, under the same lock."""
         db, weigh = self._db, self._weigh
         if db is None or weigh is None or self.failed is not None:
             return

@@ -17,7 +17,7 @@ from actorkit.errors import JournalCorrupt
 from actorkit.journal.checks import LANE_MAX_BYTES, LANE_MAX_CALLS
 from actorkit.journal.protocols import Due, DuePage
 
-__all__ = ["FIND_DUE", "READ_CALLS", "READ_UNSETTLED", "Found", "find_parameters", "found_in", "page_of"]
+__all__ = ["FIND_DUE", "READ_CALLS", "READ_UNSETTLED", "DueRows", "find_parameters", "found_in", "page_of"]
 
 _NOT_SKIPPED = "hex(stream) || '/' || hex(name) || lane NOT IN (SELECT value FROM json_each(?4))"
 FIND_DUE = f"""
@@ -85,7 +85,7 @@ _items = msgspec.json.Decoder(list[tuple[int, int, str, str, bool, int, int]], s
 _calls = msgspec.json.Decoder(list[tuple[int, int]]).decode
 
 
-class Found(NamedTuple):
+class DueRows(NamedTuple):
     """The rows to be returned, with the shard and time of each, and the times when there is more."""
 
     rows: list[tuple[int, int, int]]
@@ -104,10 +104,10 @@ def _hex(text: str) -> str:
     return text.encode(errors="replace").hex().upper()
 
 
-def found_in(row: Sequence[Any], limit: int) -> Found:
+def found_in(row: Sequence[Any], limit: int) -> DueRows:
     """Chooses among what ``FIND_DUE`` has found: the oldest, each shard's part at most."""
     part, rows, later = row
-    found = Found([], {})
+    found = DueRows([], {})
     taken = Counter[tuple[int, int]]()
     for at_us, id, shard, lane in sorted(_rows(rows)):
         if len(found.rows) < limit and taken[shard, lane] < part:
@@ -121,7 +121,7 @@ def found_in(row: Sequence[Any], limit: int) -> Found:
     return found
 
 
-def page_of(found: Found, row: Sequence[Any]) -> DuePage:
+def page_of(found: DueRows, row: Sequence[Any]) -> DuePage:
     """The page that ``READ_CALLS`` gives for the rows that were found.
 
     What is missing did not fit, or has changed meanwhile: there is more to read at once, then.

@@ -12,7 +12,7 @@ import sqlite3
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable
 
-__all__ = ["is_busy", "is_fatal", "no_turn", "read_error", "write_error"]
+__all__ = ["is_busy", "is_fatal", "no_lock", "read_error", "write_error"]
 
 _FATAL = frozenset(
     {
@@ -42,10 +42,10 @@ def is_fatal(error: BaseException) -> bool:
     return name in _FATAL or name.startswith("SQLITE_CORRUPT")
 
 
-def no_turn(file: str, within_s: float) -> str:
-    """Returns the text of the error where another process has had the turn at the file for so long."""
+def no_lock(file: str, within_s: float) -> str:
+    """Returns the text of the error where another process has had the lock for so long."""
     return (
-        f"{file}: no turn within {within_s:g} s, nothing was stored; retry. Another process has the lock beside the "
+        f"{file}: no lock within {within_s:g} s, nothing was stored; retry. Another process has the lock beside the "
         "file and keeps it: if it is stopped, let it go on or kill it"
     )
 

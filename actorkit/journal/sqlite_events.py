@@ -1,7 +1,7 @@
 """Reads from SQLite for replays and projections: a page of events as one row.
 
 The interpreter's lock is taken and let go once for each row that is read. So rows of their own cost a replay as much as
-folding them does, and against a busy event loop each of them waits for its turn. Here SQLite itself puts a page
+folding them does, and against a busy event loop each of them waits for the interpreter. Here SQLite itself puts a page
 together: one row, whose columns hold all sequences, types, versions, lengths and payloads. Of 100,000 events that takes
 50 ms, during which Python folds the page before, where five columns of rows took 80 ms of Python's own time.
 """

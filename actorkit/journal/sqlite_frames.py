@@ -19,11 +19,12 @@ __all__ = [
     "ANSWER_MAX_BYTES",
     "FORMAT",
     "HEADER_BYTES",
-    "Hello",
     "Receipt",
+    "Setup",
     "decode_batch",
     "error_of",
     "frame",
+    "frame_batch",
     "length_of",
     "receipt_of",
     "results_of",
@@ -34,12 +35,12 @@ ANSWER_MAX_BYTES: Final = 64 << 20
 """No answer is longer. Text that somebody printed between the answers seems to be: its first letter stands for more."""
 
 
-FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, SqliteSettings)])
+FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Refused, SqliteSettings)])
 """The form of the frames. Where the program was replaced on disk while it runs, the append process is of the new
 one."""
 
 
-class Hello(msgspec.Struct, frozen=True):
+class Setup(msgspec.Struct, frozen=True):
     """The first frame: which file, and how."""
 
     file: bytes
@@ -49,7 +50,7 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The result of one batch; to ``Hello``: that the file is open, or why not. After a ``JournalFailed`` there comes
+    """The result of one batch; to ``Setup``: that the file is open, or why not. After a ``JournalFailed`` there comes
     one more answer that says so, to whoever waits or to nobody, and nothing else.
     """
 
@@ -57,8 +58,6 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     """For each append; of one that is not stored the kind of its result, and what that says."""
     error: tuple[str, str] | None = None
     """The batch as a whole has failed."""
-    unreadable: bool = False
-    """The batch holds what its declared types do not allow, and was not looked at any further."""
 
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
@@ -66,7 +65,8 @@ _ERRORS: dict[str, type[JournalError]] = {
     error.__name__: error
     for error in (AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable)
 }
-_decoder = msgspec.msgpack.Decoder(list[Append])
+_UNFIT = (UnicodeEncodeError, OverflowError, TypeError, msgspec.ValidationError)
+_decoder = msgspec.msgpack.Decoder(list[Append | str])
 
 
 def frame(value: object) -> bytes:
@@ -81,9 +81,28 @@ def length_of(header: bytes | bytearray) -> int:
     return length
 
 
-def decode_batch(content: bytes) -> list[Append]:
-    """Raises ``msgspec.MsgspecError`` where a value has not the type that it was declared with."""
-    return _decoder.decode(content)
+def frame_batch(batch: Sequence[Append]) -> bytes:
+    """Frames a batch. An append that MessagePack cannot hold travels as the reason, so that all keep their order."""
+    try:
+        return frame(batch)
+    except _UNFIT:
+        return frame([_as_read(append) for append in batch])
+
+
+def decode_batch(content: bytes) -> list[Append | str]:
+    """Reads a batch. An append with a value of another type than declared becomes the reason to refuse it."""
+    try:
+        return _decoder.decode(content)
+    except msgspec.ValidationError:
+        return [_as_read(append) for append in msgspec.msgpack.decode(content, type=list[msgspec.Raw])]
+
+
+def _as_read(append: Append | msgspec.Raw) -> Append | str:
+    try:
+        # A key may be of a subclass of str.
+        return _decoder.decode(msgspec.msgpack.encode([append], enc_hook=str.__str__))[0]
+    except _UNFIT as error:
+        return f"it has text that is no UTF-8, a number beyond 64 bits, or a value of a wrong type: {error}"
 
 
 def receipt_of(results: Sequence[AppendResult]) -> Receipt:

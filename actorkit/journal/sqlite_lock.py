@@ -1,21 +1,21 @@
-"""Fair turns at one file between processes.
+"""A fair lock on one file between processes.
 
 SQLite's own waiting polls with growing pauses, so that of two busy writers one starves. ``flock`` queues the waiters in
 the kernel, and the lock of a process that dies is free at once. Everything that writes, checkpoints included, happens
 under it: that also keeps clear of the corruption by concurrent checkpoints of SQLite before 3.51.3.
 
 One lock alone is not fair: who releases it and wants it again at once overtakes a waiter that is only just waking up.
-So a process first takes its place in a queue of one (the gate) and keeps that place until it has the turn.
+So a process first takes its place in a queue of one (the gate) and keeps that place until it has the lock.
 
 A process that is stopped (``SIGSTOP``, a debugger, a frozen container) keeps what it has. What that means for the
 others differs:
 
-- *It is the next in line*, in the gate. That is a matter of fairness alone, since nothing is written before the turn
+- *It is the next in line*, in the gate. That is a matter of fairness alone, since nothing is written before the lock
   has been given, and a stopped process is given nothing. So the others wait for the gate for a limited time, and then
   go around it until it is free again.
-- *It has the turn.* It may be in the middle of a transaction, and then has SQLite's write lock as well; or in a
+- *It has the lock.* It may be in the middle of a transaction, and then has SQLite's write lock as well; or in a
   checkpoint, during which SQLite lets others write, but before 3.51.3 a write that begins the log file anew at that
-  moment may corrupt the database. Nobody can tell from outside which it is. So the turn is never gone around: writes
+  moment may corrupt the database. Nobody can tell from outside which it is. So the lock is never gone around: writes
   end with an error that says so until that process goes on or is killed, which frees the lock at once.
 """
 
@@ -65,11 +65,11 @@ if fcntl is not None:
 
 
 _FAIRNESS_S = 0.001
-"""The time for which a process that goes around the gate first leaves the turn to others: without a gate it would
+"""The time for which a process that goes around the gate first leaves the lock to others: without a gate it would
 overtake them."""
 
 
-class _Place:
+class _Ticket:
     """A place in the gate that is waited for."""
 
     __slots__ = ("_claimed", "file", "given")
@@ -89,9 +89,9 @@ class _Gate:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._wanted: queue.SimpleQueue[_Place | None] = queue.SimpleQueue()
+        self._wanted: queue.SimpleQueue[_Ticket | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._late: _Place | None = None
+        self._late: _Ticket | None = None
         """A place that was given up, and for which the thread still waits."""
 
     def close(self) -> None:
@@ -104,12 +104,12 @@ class _Gate:
         """True if whoever is in it has not moved for so long that it is gone around."""
         return self._late is not None and not self._late.given.is_set()
 
-    def wait(self, within_s: float) -> _Place | None:
+    def wait(self, within_s: float) -> _Ticket | None:
         """The place, to be given back; ``None`` where it is not to be had in time."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._main, name=f"actorkit-gate {self._path.name}", daemon=True)
             self._thread.start()
-        place = _Place()
+        place = _Ticket()
         self._wanted.put(place)
         try:
             if place.given.wait(within_s) or not place.claim():
@@ -123,7 +123,7 @@ class _Gate:
         self._late = place
         return None
 
-    def leave(self, place: _Place) -> None:
+    def leave(self, place: _Ticket) -> None:
         """May be called again, also where a signal's handler has raised in the middle of it."""
         if place.file >= 0:
             _let_go(place.file)
@@ -161,11 +161,11 @@ class FileLock:
     def open(self) -> None:
         """Raises ``OSError`` where the lock's files cannot be created."""
         if fcntl is not None and self._files is None:
-            turn = open_file(self._paths[0])
+            lock = open_file(self._paths[0])
             try:
-                self._files = (turn, open_file(self._paths[1]))
+                self._files = (lock, open_file(self._paths[1]))
             except OSError:
-                close_file(turn)
+                close_file(lock)
                 raise
 
     def close(self) -> None:
@@ -176,13 +176,13 @@ class FileLock:
             self._gate.close()
 
     @contextmanager
-    def turn(self) -> Generator[None, None, None]:
-        """Waits for the turn, without a limit: whoever asked may give up meanwhile, the thread cannot."""
+    def held(self) -> Generator[None, None, None]:
+        """Waits for the lock, without a limit: whoever asked may give up meanwhile, the thread cannot."""
         if fcntl is None or self._files is None:
             yield
             return
-        turn, gate = self._files
-        place: _Place | None = None
+        lock, gate = self._files
+        place: _Ticket | None = None
         # A signal's handler may raise anywhere, just after a lock was given too. To let go of what is not held is fine.
         try:
             if self._gate.is_stuck:
@@ -192,13 +192,13 @@ class FileLock:
                     fcntl.flock(gate, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
                     place = self._gate.wait(self._gate_max_s)
-            fcntl.flock(turn, fcntl.LOCK_EX)
+            fcntl.flock(lock, fcntl.LOCK_EX)
             fcntl.flock(gate, fcntl.LOCK_UN)
             if place is not None:
                 self._gate.leave(place)
             yield
         finally:
-            fcntl.flock(turn, fcntl.LOCK_UN)
+            fcntl.flock(lock, fcntl.LOCK_UN)
             fcntl.flock(gate, fcntl.LOCK_UN)
             if place is not None:
                 self._gate.leave(place)

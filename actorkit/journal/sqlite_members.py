@@ -5,7 +5,7 @@ beside the database for as long as it is a member. If that lock is free, its pro
 its shards are free at once. A process that is stopped still has its lock, and others' clocks decide, as they do where
 the file is missing: that says nothing, since the database may have been copied, or mounted alone.
 
-Files are created and looked at in the turn of those who write, so nobody finds one before it is locked.
+Files are created and looked at in the lock of those who write, so nobody finds one before it is locked.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from urllib.parse import quote
 from actorkit.journal.protocols import Acquired, Held, Presence
 from actorkit.journal.sqlite_lock import close_file, fcntl, open_file
 
-__all__ = ["STATUS", "Members", "acquire", "has_members", "release"]
+__all__ = ["STATUS", "SqliteMembers", "acquire", "has_members", "release"]
 
 _OWNERS = "shard JOIN lease USING (shard) LEFT JOIN member ON member.member = lease.owner"
 STATUS = f"""SELECT json_group_array(json_array(shard, coalesce(member, ''), epoch, head)) FROM {_OWNERS}
@@ -29,7 +29,7 @@ STATUS = f"""SELECT json_group_array(json_array(shard, coalesce(member, ''), epo
 _LEASE = f"SELECT coalesce(member, ''), epoch, head FROM {_OWNERS} WHERE shard = ?"  # noqa: S608 - our own constant
 
 
-class Members:
+class SqliteMembers:
     """The work of a process as a member, in transactions of its writer's thread, and the files that it holds."""
 
     def __init__(self, file: Path) -> None:

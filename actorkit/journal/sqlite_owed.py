@@ -47,7 +47,7 @@ _PLACE = f"""
 _numbers = msgspec.json.Decoder(list[list[int]]).decode
 
 
-class _Lane(msgspec.Struct, gc=False):
+class _LaneChanges(msgspec.Struct, gc=False):
     """A lane or a reminder in the middle of a batch."""
 
     messages: dict[int, int | bytes]
@@ -67,7 +67,7 @@ class Owed:
     def __init__(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
         """Reads what is in the file."""
         self._db = db
-        self._lanes: dict[_Name, _Lane] = {}
+        self._lanes: dict[_Name, _LaneChanges] = {}
         self._deleted: list[int] = []
         self._refused: list[Any] = []
         self._load(batch)
@@ -92,7 +92,7 @@ class Owed:
         for n, number, shard, at_us, tries, row, stored in self._found(
             _LOAD_LANES, [(*name, last) for name, last in wanted.items()]
         ):
-            lanes[names[n]] = _Lane({number: row}, shard, at_us, tries, row, stored)
+            lanes[names[n]] = _LaneChanges({number: row}, shard, at_us, tries, row, stored)
         # Most messages are the first of their lane.
         others = [(name, number) for name, number in settled if name in lanes and number not in lanes[name].messages]
         for n, row in self._found(_LOAD_MESSAGES, [(*name, number) for name, number in others]):
@@ -140,14 +140,14 @@ class Owed:
             if before is not None:
                 self._delete(name, before, next(iter(before.messages)))
             if at_us:
-                lanes[name] = _Lane({at_us: call}, shard, at_us, 0, 0, 0)
+                lanes[name] = _LaneChanges({at_us: call}, shard, at_us, 0, 0, 0)
         number, first_in_lanes = position << NUMBER_BITS, bool(append.sends)
         for sending in append.sends:
             target, call = sending.target, sending.call
             name = (1, stream, target)
             lane = lanes.get(name)
             if lane is None:
-                lanes[name] = _Lane({number: call}, shard, append.time_us, 0, 0, 0)
+                lanes[name] = _LaneChanges({number: call}, shard, append.time_us, 0, 0, 0)
             else:
                 lane.messages[number] = call
                 first_in_lanes = False
@@ -158,7 +158,7 @@ class Owed:
                 lane.at_us, lane.tries, lane.row = at_us, tries, 0
         return first_in_lanes
 
-    def _delete(self, name: _Name, lane: _Lane, number: int) -> int | bytes:
+    def _delete(self, name: _Name, lane: _LaneChanges, number: int) -> int | bytes:
         message = lane.messages.pop(number)
         if isinstance(message, int):
             self._deleted.append(message)

@@ -1,8 +1,8 @@
 """A process of its own for the appends of one journal, for when there are many.
 
-Threads of one Python process take turns at the interpreter: a thread that stores thousands of rows a second and the
+Threads of one Python process share the interpreter: a thread that stores thousands of rows a second and the
 event loop hold each other up, although SQLite itself runs beside it. So once appends come in large batches they are
-handed to another process, which does with them exactly what the writer's thread would do. It takes turns at the file
+handed to another process, which does with them exactly what the writer's thread would do. It locks the file
 like any other process; leases and snapshots stay with the thread.
 """
 
@@ -14,10 +14,10 @@ import socket
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import TypeAlias, cast
 
 import msgspec
 import structlog
@@ -29,10 +29,11 @@ from actorkit.journal.sqlite_frames import (
     ANSWER_MAX_BYTES,
     FORMAT,
     HEADER_BYTES,
-    Hello,
     Receipt,
+    Setup,
     error_of,
     frame,
+    frame_batch,
     length_of,
     results_of,
 )
@@ -60,8 +61,6 @@ OnFailure: TypeAlias = Callable[[AppendUncertain | JournalFailed], None]
 
 Answered: TypeAlias = Callable[[Receipt | JournalError], None]
 """Told once what the process has answered, or why it has not."""
-Otherwise: TypeAlias = Callable[[], Coroutine[Any, Any, list[AppendResult]]]
-"""Stores a batch in some other way."""
 
 
 class AppendProcess(asyncio.SubprocessProtocol):
@@ -82,8 +81,6 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._received = bytearray()
         self._waiting: deque[Answered] = deque()
         """Callers that wait for the answers to what was sent, in order."""
-        self._left: set[asyncio.Task[list[AppendResult]]] = set()
-        """Batches that were left to others, and have not ended."""
         self._exited = asyncio.Event()
         self._silenced = asyncio.Event()
         """Its output has ended."""
@@ -115,7 +112,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         try:
             async with asyncio.timeout(_START_MAX_S + self._settings.busy_timeout_s):
                 opened: asyncio.Future[Receipt] = self._loop.create_future()
-                self._send(frame(Hello(os.fsencode(self._file), self._settings, FORMAT)), partial(_tell, opened))
+                self._send(frame(Setup(os.fsencode(self._file), self._settings, FORMAT)), partial(_tell, opened))
                 results_of(await opened)
         except TimeoutError:
             await self.close()
@@ -128,15 +125,9 @@ class AppendProcess(asyncio.SubprocessProtocol):
             raise
         self._started = True
 
-    def append(self, batch: Sequence[Append], otherwise: Otherwise) -> asyncio.Future[list[AppendResult]]:
-        """Appends as ``Journal.append`` does; the batch is sent already when this returns. One that no journal would
-        store as it is is left to ``otherwise``."""
+    def append(self, batch: Sequence[Append]) -> asyncio.Future[list[AppendResult]]:
+        """Appends as ``Journal.append`` does; the batch is sent already when this returns."""
         outcome: asyncio.Future[list[AppendResult]] = self._loop.create_future()
-        try:
-            content = frame(batch)
-        except (UnicodeEncodeError, OverflowError, TypeError):
-            self._leave(otherwise, outcome)
-            return outcome
         if len(self._waiting) >= self._settings.jobs_max:
             text = f"{self._file}: {self._settings.jobs_max} writes are waiting already"
             outcome.set_exception(JournalUnavailable(text))
@@ -147,34 +138,14 @@ class AppendProcess(asyncio.SubprocessProtocol):
                 return
             if isinstance(answer, JournalError):
                 outcome.set_exception(answer)
-            elif answer.unreadable:
-                self._leave(otherwise, outcome)
             else:
                 try:
                     outcome.set_result(results_of(answer))
                 except JournalError as error:
                     outcome.set_exception(error)
 
-        self._send(content, answered)
+        self._send(frame_batch(batch), answered)
         return outcome
-
-    def _leave(self, otherwise: Otherwise, outcome: asyncio.Future[list[AppendResult]]) -> None:
-        task = self._loop.create_task(otherwise(), name="actorkit-journal-append-otherwise")
-        self._left.add(task)
-
-        def ended(task: asyncio.Task[list[AppendResult]]) -> None:
-            self._left.discard(task)
-            if outcome.done():
-                # Nobody waits any more. Looking at it keeps asyncio from reporting it as forgotten.
-                _ = task.cancelled() or task.exception()
-            elif task.cancelled():
-                outcome.cancel()
-            elif (error := task.exception()) is not None:
-                outcome.set_exception(error)
-            else:
-                outcome.set_result(task.result())
-
-        task.add_done_callback(ended)
 
     async def close(self) -> None:
         """Lets it finish what it has, and ends it by force after the busy timeout."""

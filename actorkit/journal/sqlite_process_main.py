@@ -22,14 +22,15 @@ import structlog
 
 from actorkit import logs
 from actorkit.errors import ActorkitError, AppendUncertain, JournalUnavailable
-from actorkit.journal.sqlite_append import Appender
+from actorkit.journal.protocols import Append, Refused
+from actorkit.journal.sqlite_append import SqliteAppender
 from actorkit.journal.sqlite_connection import WriterConnection
-from actorkit.journal.sqlite_errors import no_turn
+from actorkit.journal.sqlite_errors import no_lock
 from actorkit.journal.sqlite_frames import (
     FORMAT,
     HEADER_BYTES,
-    Hello,
     Receipt,
+    Setup,
     decode_batch,
     frame,
     length_of,
@@ -42,7 +43,7 @@ __all__ = ["main"]
 _log = structlog.get_logger("actorkit.journal")
 
 
-class _NoTurn(Exception):
+class _NoLock(Exception):
     """Other processes have kept the file for too long."""
 
 
@@ -57,7 +58,7 @@ class _Alarm:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGALRM})
 
     def wait_for(self, enter: Callable[[], object]) -> None:
-        """Calls ``enter``. Raises ``_NoTurn`` if it takes longer than the limit."""
+        """Calls ``enter``. Raises ``_NoLock`` if it takes longer than the limit."""
         self._armed = True
         signal.setitimer(signal.ITIMER_REAL, self._limit_s)
         try:
@@ -69,11 +70,11 @@ class _Alarm:
     def _ring(self, _signal: int, _frame: FrameType | None) -> None:
         if self._armed:
             self._armed = False
-            raise _NoTurn
+            raise _NoLock
 
 
-class _AppendProcess:
-    def __init__(self, hello: Hello) -> None:
+class _AppendServer:
+    def __init__(self, hello: Setup) -> None:
         self._file = os.fsdecode(hello.file)
         self._settings = hello.settings
         self._format = hello.format
@@ -81,7 +82,7 @@ class _AppendProcess:
         file = Path(self._file)
         self._lock = FileLock(file.with_name(f"{file.name}-lock"), gate_max_s=hello.settings.gate_max_s)
         self._connection = WriterConnection(self._file, hello.settings)
-        self._appender: Appender
+        self._appender: SqliteAppender
 
     def open(self) -> Receipt:
         if self._format != FORMAT:
@@ -89,33 +90,31 @@ class _AppendProcess:
             return _failed(JournalUnavailable(f"{self._file}: the append process cannot serve it: {why}"))
         try:
             self._lock.open()
-            with ExitStack() as turn:
-                self._alarm.wait_for(lambda: turn.enter_context(self._lock.turn()))
+            with ExitStack() as lock:
+                self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
                 # The process that is served has settled what a crash had left when it opened the file.
                 shards, _, _ = self._connection.open(None, settle=False)
-        except (ActorkitError, OSError, _NoTurn) as error:
+        except (ActorkitError, OSError, _NoLock) as error:
             return _failed(JournalUnavailable(f"{self._file}: the append process cannot open it: {error!r}"))
-        self._appender = Appender(shards=shards, settings=self._settings)
+        self._appender = SqliteAppender(shards=shards, settings=self._settings)
         self._connection.on_rollback(self._appender.forget)
         return Receipt(results=[])
 
     def serve(self, batch: bytes, answer: Callable[[Receipt], None]) -> None:
         """Answers as soon as the batch is durable, and checkpoints then, if it is time to."""
         try:
-            with ExitStack() as turn:
-                self._alarm.wait_for(lambda: turn.enter_context(self._lock.turn()))
+            with ExitStack() as lock:
+                self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
                 answer(self._append(batch))
                 self._connection.checkpoint()
-        except _NoTurn:
-            text = no_turn(self._file, self._settings.busy_timeout_s)
+        except _NoLock:
+            text = no_lock(self._file, self._settings.busy_timeout_s)
             answer(_failed(JournalUnavailable(text)))
 
     def _append(self, batch: bytes) -> Receipt:
         appender = self._appender
-        try:
-            appends = decode_batch(batch)
-        except msgspec.MsgspecError:
-            return Receipt(unreadable=True)
+        read = decode_batch(batch)
+        appends = [each for each in read if isinstance(each, Append)]
         try:
             results = self._connection.transaction(lambda db: appender.append(db, appends), lambda: appender.pages)
         except ActorkitError as error:
@@ -123,6 +122,9 @@ class _AppendProcess:
         except Exception as error:  # noqa: BLE001 - whoever asked gets what happened
             _log.error("journal.append_raised", file=self._file, error=repr(error), exc_info=error)
             return _failed(AppendUncertain(f"{self._file}: {error!r}: whether the batch is stored is unknown"))
+        if len(appends) < len(read):
+            stored = iter(results)
+            results = [next(stored) if isinstance(each, Append) else Refused(each) for each in read]
         return receipt_of(results)
 
     def crashed(self, error: Exception) -> None:
@@ -135,12 +137,12 @@ class _AppendProcess:
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
     def close(self) -> None:
-        """In turn with the others: the last connection to close makes a checkpoint."""
+        """Under the lock: the last connection to close makes a checkpoint."""
         try:
-            with ExitStack() as turn:
-                self._alarm.wait_for(lambda: turn.enter_context(self._lock.turn()))
+            with ExitStack() as lock:
+                self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
                 self._connection.close()
-        except (ActorkitError, OSError, _NoTurn) as error:
+        except (ActorkitError, OSError, _NoLock) as error:
             _log.warning("journal.close_failed", file=self._file, error=repr(error))
 
 
@@ -182,7 +184,7 @@ def main() -> None:
     first = _read(source)
     if first is None:
         return
-    process = _AppendProcess(msgspec.msgpack.decode(first, type=Hello))
+    process = _AppendServer(msgspec.msgpack.decode(first, type=Setup))
     try:
         answer(process.open())
         while (batch := _read(source)) is not None:

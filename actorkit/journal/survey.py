@@ -40,7 +40,7 @@ class Survey(msgspec.Struct):
     faults: list[str] = []
 
 
-class _Stream:
+class _SurveyedStream:
     __slots__ = ("sequence", "time_us")
 
     def __init__(self) -> None:
@@ -56,7 +56,7 @@ async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Sur
     gapless = store.capabilities.gapless_positions
     for shard in shards:
         position, epoch = 0, 0
-        streams: dict[str, _Stream] = {}
+        streams: dict[str, _SurveyedStream] = {}
         while position < shard.head and (page := await store.read_log(shard.shard, after=position, limit=_PAGE)):
             for record in page:
                 if record.position > shard.head:
@@ -82,12 +82,12 @@ def _add(found: Survey, fault: str) -> None:
         found.faults.append(fault)
 
 
-def _look_at(record: Recorded, found: Survey, streams: dict[str, _Stream]) -> Iterator[str]:
+def _look_at(record: Recorded, found: Survey, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
     """Counts a record, and says what is wrong with it."""
     of_type = found.types.setdefault(record.stream.partition("/")[0], TypeSurvey())
     stream = streams.get(record.stream)
     if stream is None:
-        stream = streams[record.stream] = _Stream()
+        stream = streams[record.stream] = _SurveyedStream()
         of_type.entities += 1
     of_type.content_bytes += len(record.payload)
     if not record.sequence:

@@ -21,6 +21,7 @@ from functools import partial
 from itertools import accumulate, repeat
 from typing import TypeAlias
 
+import msgspec
 import structlog
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, Overloaded
@@ -40,23 +41,17 @@ _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
 
 
-class _Batch:
+class _Batch(msgspec.Struct, eq=False):
     """Appends that are committed together."""
 
-    __slots__ = ("appends", "settled", "size_bytes", "started_s", "task", "timer")
-
-    def __init__(self, appends: list[Append], settled: list[Settled], size_bytes: int) -> None:
-        self.appends = appends
-        self.settled = settled
-        self.size_bytes = size_bytes
-        self.started_s = 0.0
-        self.task: asyncio.Future[list[AppendResult]] | None = None
-        self.timer: asyncio.TimerHandle | None = None
-
-    @property
-    def has_begun(self) -> bool:
-        """True if the journal has it, and stores it before all that it is given later."""
-        return not isinstance(self.task, asyncio.Task)
+    appends: list[Append]
+    settled: list[Settled]
+    size_bytes: int
+    started_s: float = 0.0
+    task: asyncio.Future[list[AppendResult]] | None = None
+    timer: asyncio.TimerHandle | None = None
+    has_begun: bool = False
+    """True if the journal has it, and stores it before all that it is given later."""
 
 
 class GroupCommit:
@@ -144,43 +139,36 @@ class GroupCommit:
     # ------------------------------------------------------------------------------------------------------- batches
 
     def _start(self) -> None:
-        """Starts the next batch, if it is time to."""
+        """Starts the batches whose time has come, and notes when that of the next one will."""
         self._start_scheduled = False
-        if not self._queue and not self._in_flight and self._idle is not None:
+        in_flight, loop = self._in_flight, asyncio.get_running_loop()
+        if not self._queue and not in_flight and self._idle is not None:
             self._idle.set()
-        if len(self._queue) < self._start_from:
-            return
-        batch = self._take()
-        loop = asyncio.get_running_loop()
-        if len(self._overdue) >= self._settings.overdue_max_batches:
-            error = JournalUnavailable(f"the store has not answered {len(self._overdue)} batches: nothing more is sent")
-            self._settle(batch.settled, error)
-            self._start_scheduled = True
-            loop.call_soon(self._start)
-            return
-        batch.started_s = loop.time()
-        batch.task = asyncio.ensure_future(self._journal.append(batch.appends))
-        batch.timer = loop.call_later(self._settings.append_timeout_s, self._timed_out, batch)
-        self._in_flight.append(batch)
-        self._look_ahead()
-        batch.task.add_done_callback(partial(self._landed, batch))
-
-    def _look_ahead(self) -> None:
-        """Something was sent, or has landed: when may the next batch start?"""
-        in_flight = self._in_flight
-        if not in_flight:
-            self._start_from = 1
-        elif len(in_flight) < _IN_FLIGHT_MAX and in_flight[-1].has_begun:
+        while len(in_flight) < _IN_FLIGHT_MAX and (not in_flight or in_flight[-1].has_begun):
             # Not with the first few: a commit costs the same for one as for many.
-            self._start_from = (len(in_flight[-1].appends) + 1) // 2
-        else:
-            self._start_from = _NEVER
+            self._start_from = (len(in_flight[-1].appends) + 1) // 2 if in_flight else 1
+            if len(self._queue) < self._start_from:
+                return
+            batch = self._take()
+            if len(self._overdue) >= self._settings.overdue_max_batches:
+                why = f"the store has not answered {len(self._overdue)} batches: nothing more is sent"
+                self._settle(batch.settled, JournalUnavailable(why))
+                self._start_scheduled = True
+                loop.call_soon(self._start)
+                return
+            batch.started_s = loop.time()
+            batch.task = asyncio.ensure_future(self._journal.append(batch.appends))
+            batch.has_begun = not isinstance(batch.task, asyncio.Task)
+            batch.timer = loop.call_later(self._settings.append_timeout_s, self._timed_out, batch)
+            in_flight.append(batch)
+            batch.task.add_done_callback(partial(self._landed, batch))
+        self._start_from = _NEVER
 
     def _take(self) -> _Batch:
         settings = self._settings
         queued = len(self._queue)
         # Not more than half of what is outstanding, the batch before this one included: while one half is committed,
-        # the loop answers the other half and handles the commands that follow. In one batch they would wait in turns.
+        # the loop answers the other half and handles the commands that follow. In one batch they would alternate.
         most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._last_appends + 1) // 2))
         sums = list(accumulate(self._queue_sizes[:most]))
         count = max(bisect_right(sums, settings.batch_max_bytes), 1)
@@ -188,7 +176,8 @@ class GroupCommit:
         del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
         self._last_appends = count
-        self._measure_room()
+        if self._queue or not self.has_room:
+            self._measure_room()
         return batch
 
     def _measure_room(self) -> None:
@@ -205,7 +194,6 @@ class GroupCommit:
                 self._fail(outcome)
             return
         self._in_flight.remove(batch)
-        self._look_ahead()
         if batch.timer is not None:
             batch.timer.cancel()
         if isinstance(outcome, JournalFailed):
@@ -247,7 +235,6 @@ class GroupCommit:
         if batch not in self._in_flight or batch.task is None or batch.task.done():
             return
         self._in_flight.remove(batch)
-        self._look_ahead()
         self._overdue.add(batch.task)
         _log.warning("journal.append_timed_out", appends=len(batch.appends), overdue=len(self._overdue))
         timeout_s = self._settings.append_timeout_s
@@ -262,7 +249,8 @@ class GroupCommit:
             self._settle(*untold)
 
     def _settle(self, callbacks: Sequence[Settled], outcome: Sequence[AppendResult] | JournalError) -> None:
-        self._tell()
+        if self._untold is not None:
+            self._tell()
         results = repeat(outcome) if isinstance(outcome, JournalError) else outcome
         for settled, result in zip(callbacks, results, strict=False):
             try:

@@ -18,7 +18,7 @@ from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.courier import Courier
-from actorkit.sharding.handoff import Phase
+from actorkit.sharding.handoff import ShardPhase
 from actorkit.sharding.region import Region
 from actorkit.workflow.runner import Runner
 
@@ -180,17 +180,16 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
 
 def _of_shards(node: Measured) -> Iterator[Metric]:
     sharding = node.clustering.sharding
-    ownership, router = sharding.ownership, sharding.router
-    found = Counter(ownership.phases.values())
-    phases = {phase.value: found[phase] for phase in Phase if phase is not Phase.ELSEWHERE}
+    router = sharding.router
+    found = Counter(sharding.handoffs.phases().values())
+    phases = {phase.value: found[phase] for phase in ShardPhase if phase is not ShardPhase.ELSEWHERE}
     wanted = "Shards with which this node has to do: those that it wants, owns, hands off or has handed off."
-    taken_over = "Shards that were acquired without having been handed over: nobody had them, or their owner was lost."
+    taken = "Shards that were acquired: from a hand-off, from nobody, or from an owner that was lost."
     pending = "Calls of this node that wait to hear who owns their shard, or for the answer of that node."
     buffered = "Calls that wait for a shard which this node is acquiring."
     yield _gauge("sharding_shards", wanted, phases, "phase")
-    yield _counter("sharding_handoffs", "Shards that were handed to others.", ownership.moved)
-    yield _counter("sharding_handovers", "Shards that others have handed over.", ownership.received)
-    yield _counter("sharding_takeovers", taken_over, ownership.taken_over)
+    yield _counter("sharding_handoffs", "Shards that were handed to others.", sharding.handed_off)
+    yield _counter("sharding_acquisitions", taken, sharding.taken)
     yield _counter("sharding_sent_calls", "Calls that were sent to other nodes.", router.sent)
     yield _counter("sharding_received_calls", "Calls that came from other nodes.", sharding.incoming.received)
     yield _gauge("sharding_pending_calls", pending, router.pending)

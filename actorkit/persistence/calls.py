@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, Type
 import msgspec
 
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import PersistenceId
+from actorkit.ids import PersistenceId, Trace
 from actorkit.persistence.signatures import Signature
-from actorkit.tracing import Trace
 
 if TYPE_CHECKING:
     import asyncio
@@ -144,8 +143,7 @@ class Call(Coroutine[Any, Any, R]):
 
     def __await__(self) -> Generator[Any, Any, R]:
         future = self.target.begin(self)
-        # An answer that is there at once gives others their turn all the same, or a loop of such calls would starve
-        # them.
+        # An answer that is there at once waits for the next turn of the loop, or such calls would starve others.
         return _after_others(future) if future.done() else future.__await__()
 
     def send(self, value: Any, /) -> Any:

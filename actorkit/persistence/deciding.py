@@ -1,7 +1,7 @@
 """Deciding: one call is handled, from its arguments to its answer, by a plain function that cannot wait.
 
-A ``Decision`` is what the handler knows as ``self.context``, and what gathers what it decides: events, messages to others,
-reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so the current
+A ``Decision`` is what the handler knows as ``self.context``, and what gathers what it decides: events, messages to
+others, reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so the current
 decision is known by thread, and what a handler leaves behind (a task, another thread) finds none.
 """
 
@@ -79,7 +79,7 @@ class Decision(msgspec.Struct, eq=False):
 
     @property
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC: the time of this decision and of what it emits; never decreases within an entity."""
+        """Microseconds since 1970 UTC: the time of this call and of what it emits; never decreases within an entity."""
         return self.time_us
 
     @property

@@ -56,10 +56,10 @@ def fingerprint(state: type[State]) -> bytes:
     Takes some milliseconds, once for each class: when it is first needed, since a module may define what the class uses
     below the class.
     """
-    return _Walk(state).digest()
+    return _CodeWalk(state).digest()
 
 
-class _Walk:
+class _CodeWalk:
     """Things get numbers in the order in which they are met, and are described one after the other."""
 
     def __init__(self, state: type[State]) -> None:

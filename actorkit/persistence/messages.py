@@ -13,12 +13,12 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import Unavailable
+from actorkit.ids import Trace
 from actorkit.journal.protocols import Settlement
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.persistence.signatures import Signature
-from actorkit.tracing import Trace
 
 __all__ = ["DELIVERY", "Delivered", "delivered", "settlements_of"]
 

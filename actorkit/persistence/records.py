@@ -15,8 +15,8 @@ from actorkit.persistence.encoding import check_size
 from actorkit.persistence.untyped import restored, tagged
 
 __all__ = [
+    "CommandOutcome",
     "Metadata",
-    "Outcome",
     "StoredCall",
     "decode_metadata",
     "decode_outcome",
@@ -39,7 +39,7 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     trace_parent: str = ""
 
 
-class Outcome(msgspec.Struct, frozen=True, array_like=True):
+class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
     """The end of a command: a reply, or a refusal (then ``code`` is set)."""
 
     digest: bytes
@@ -71,32 +71,28 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(Outcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
+_KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(CommandOutcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
 """An outcome without a digest around its reply: most are of that form. (MessagePack itself never uses 0xc1.)"""
 
 encode_metadata: Callable[[Metadata], bytes] = _encoder.encode
 encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
 decode_stored_call: Callable[[bytes], StoredCall] = msgspec.msgpack.Decoder(StoredCall).decode
-_metadata_decoder = msgspec.msgpack.Decoder(Metadata)
-_outcome_decoder = msgspec.msgpack.Decoder(Outcome, ext_hook=restored)
-
-
-def decode_metadata(stored: bytes) -> Metadata:
-    return _metadata_decoder.decode(stored)
+decode_metadata: Callable[[bytes], Metadata] = msgspec.msgpack.Decoder(Metadata).decode
+decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(CommandOutcome, ext_hook=restored).decode
 
 
 def encode_outcome(digest: bytes, reply: bytes) -> bytes:
     """``reply`` is MessagePack already, made by the handler's signature."""
     if not digest:
         return _KEYLESS_HEAD + reply + _KEYLESS_TAIL
-    return _encoder.encode(Outcome(digest, msgspec.Raw(reply)))
+    return _encoder.encode(CommandOutcome(digest, msgspec.Raw(reply)))
 
 
 def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:
     """Raises ``TypeError``, ``ValueError`` or ``OverflowError`` where something that it says has no stored form."""
     attributes = {name: tagged(value, name) for name, value in vars(rejected).items()}
     args = tuple(tagged(value, "an argument") for value in rejected.args)
-    return _encoder.encode(Outcome(digest, code=rejected.code, args=args, attributes=attributes))
+    return _encoder.encode(CommandOutcome(digest, code=rejected.code, args=args, attributes=attributes))
 
 
 def detached(rejected: Rejected) -> Rejected | None:
@@ -104,7 +100,3 @@ def detached(rejected: Rejected) -> Rejected | None:
     stored = encode_rejection(b"", rejected)
     check_size("its refusal", stored)
     return decode_outcome(stored).rejection()
-
-
-def decode_outcome(stored: bytes) -> Outcome:
-    return _outcome_decoder.decode(stored)

@@ -30,7 +30,7 @@ class PersistenceSettings(msgspec.Struct, frozen=True, kw_only=True):
     start, with more memory and less left for the entities that are up."""
 
     recovery_page_events: int = 5_000
-    """Events that recovery reads at once; between pages other work gets its turn."""
+    """Events that recovery reads at once; between pages other work runs."""
 
     clocks_differ_max_s: float = 60.0
     """A command that the framework sends again is looked for among the entity's events from so long before its caller

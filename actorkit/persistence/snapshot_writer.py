@@ -47,7 +47,6 @@ class SnapshotWriter:
         self._said: set[tuple[str, str]] = set()
         self.saved = 0
         self.failed = 0
-        self.dropped = 0
 
     def make(
         self, entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
@@ -79,7 +78,6 @@ class SnapshotWriter:
         self._waiting[snapshot.stream] = snapshot
         if len(self._waiting) > self._waiting_max:
             self._waiting.popitem(last=False)
-            self.dropped += 1
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._save_all(), name="actorkit.snapshots")
 

@@ -16,7 +16,7 @@ from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.past import read_past
+from actorkit.persistence.history import read_past
 from actorkit.persistence.published import Shown
 
 __all__ = ["JournalReader"]

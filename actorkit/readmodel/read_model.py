@@ -20,11 +20,12 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.readmodel.catching_up import CatchingUp
 from actorkit.readmodel.journal_reader import JournalReader
-from actorkit.readmodel.replicator import Messenger, OwnedShards, Replicator
+from actorkit.readmodel.replicator import OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import stamp_of, stamped
 from actorkit.readmodel.tables import ReadModelCounters, Tables
 from actorkit.readmodel.view import View
+from actorkit.remoting.remoting import Remoting
 
 __all__ = ["ReadModel"]
 
@@ -81,10 +82,10 @@ class ReadModel:
         self._types[entity_type.name] = entity_type
         self._tables.add(entity_type)
 
-    def replicate(self, messenger: Messenger, ownership: OwnedShards) -> None:
+    def replicate(self, remoting: Remoting, ownership: OwnedShards) -> None:
         """Sets up the exchange of published values with other nodes. Call it after all types have been added."""
         self.replicator = Replicator(
-            messenger,
+            remoting,
             ownership,
             store=self._store,
             clock=self._clock,

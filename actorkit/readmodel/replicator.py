@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
-import msgspec
 import structlog
 
 from actorkit.clock import Clock, Randomness
@@ -21,31 +20,16 @@ from actorkit.readmodel.catching_up import start_task
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters
+from actorkit.remoting.events import Peer
+from actorkit.remoting.remoting import Remoting
 
-__all__ = ["Messenger", "OwnedShards", "Replicator"]
+__all__ = ["OwnedShards", "Replicator"]
 
-M = TypeVar("M", bound=msgspec.Struct)
 
 _log = structlog.get_logger("actorkit.readmodel")
 _PEERS_AT_ONCE: Final = 10
 _AGE_KEPT_S: Final = 0.01
 _SAY_AGAIN_S: Final = 60.0
-
-
-class _Sender(Protocol):
-    @property
-    def address(self) -> str: ...
-
-
-class Messenger(Protocol):
-    """The part of remoting that replication needs."""
-
-    @property
-    def address(self) -> str: ...
-
-    def register(self, message_type: type[M], receive: Callable[[Any, M], None]) -> None: ...
-
-    def send(self, address: str, message: msgspec.Struct) -> bool: ...
 
 
 class OwnedShards(Protocol):
@@ -65,7 +49,7 @@ class Replicator:
 
     def __init__(
         self,
-        messenger: Messenger,
+        remoting: Remoting,
         ownership: OwnedShards,
         *,
         store: Store,
@@ -80,7 +64,7 @@ class Replicator:
     ) -> None:
         """``views``: the digest of all that this node publishes; ``in_doubt()``: an entity may have committed something
         that it has not published. ``changed(values)`` takes what others have published."""
-        self._messenger = messenger
+        self._remoting = remoting
         self._ownership = ownership
         self._store = store
         self._clock = clock
@@ -101,7 +85,7 @@ class Replicator:
         self._say_again_s = float("-inf")
         self._tasks: list[asyncio.Task[None]] = []
         for message_type in (DigestRequest, Digest, Updates, Want):
-            messenger.register(message_type, self._take)
+            remoting.register(message_type, self._take)
 
     def start(self) -> None:
         for work, name in ((self._rounds(), "rounds"), (self._note_positions(), "positions")):
@@ -167,7 +151,7 @@ class Replicator:
 
     # ----------------------------------------------------------------------------------------------------------- doing
 
-    def _take(self, sender: _Sender, message: Any) -> None:
+    def _take(self, sender: Peer, message: Any) -> None:
         self._do(self._core.take(sender.address, message, self._clock.lease_s()))
 
     def _do(self, effects: list[Effect]) -> None:
@@ -182,7 +166,7 @@ class Replicator:
 
     def _send(self, effect: Send) -> None:
         try:
-            sent = self._messenger.send(effect.address, effect.message)
+            sent = self._remoting.send(effect.address, effect.message)
         except WireError as error:
             _log.error("readmodel.not_sent", to=effect.address, why=str(error))
             sent = False

@@ -2,10 +2,10 @@
 
 After a crash the next owner of a shard has nothing of it in memory, and everybody asks at once. In one line a fresh
 call would wait behind 50,000 recoveries; and once the deadlines of those at its head pass, what is recovered is of no
-use to anybody any more. So the shards take turns, however many wait in each. Of one shard the entities that were asked
+use to anybody any more. So the shards alternate, however many wait in each. Of one shard the entities that were asked
 for first and last come alternately: a fresh call waits for two rounds of the shards at most, as long as no fresher ones
 come, and nobody is overtaken for ever. (Maurer, "Fail at scale", 2015, has the newest alone go first.) Those in the
-middle whose turn will not come in the time that they have left, at the best rate of late, are told so at once.
+middle that will not be served in the time that they have left, at the best rate of late, are told so at once.
 
 Calls of one entity stay in their order; entities of which all calls have ended are passed over.
 
@@ -45,7 +45,7 @@ class _Line:
         self.newest_next = True
 
     def take(self) -> list[Call[Any]]:
-        """The calls that have not ended of the entity whose turn it is."""
+        """The calls that have not ended of the entity that is next."""
         if self.newest_next:
             pid = self.newer.pop() if self.newer else self.older.pop()
         else:
@@ -73,7 +73,7 @@ class ActivationQueue:
         self._calls_max = calls_max
         self._entity_calls_max = entity_calls_max
         self._lines: OrderedDict[int, _Line] = OrderedDict()
-        """By shard; the one whose turn is next stands first."""
+        """By shard; the one that is next stands first."""
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
@@ -140,7 +140,7 @@ class ActivationQueue:
         self._lines.clear()
 
     def tick(self, now: float) -> list[Call[Any]]:
-        """Called now and then while some wait: measures the rate, and gives calls whose turn will not come in time."""
+        """Called now and then while some wait: measures the rate, and gives calls that will not be served in time."""
         if self._tick_at_s is not None and now > self._tick_at_s:
             self._intervals.append((now - self._tick_at_s, self._done))
         self._tick_at_s, self._done = now, 0
@@ -155,7 +155,7 @@ class ActivationQueue:
         return self._hopeless(now, rate, horizon_s) if rate else []
 
     def _hopeless(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
-        """An entity's turn comes when those older or those newer than it have had theirs, with as many of the other."""
+        """Drops who waits in vain. An entity comes after all older or all newer ones, and as many of the others."""
         sizes = sorted(len(line.calls) for line in self._lines.values())
         sums = [0, *accumulate(sizes)]
         hopeless: list[Call[Any]] = []
@@ -163,9 +163,9 @@ class ActivationQueue:
             line.halve()
             while line.older:
                 pid = line.older[-1]
-                turns = 2 * min(len(line.older) - 1, len(line.newer))
-                smaller = bisect_right(sizes, turns)
-                before = sums[smaller] + turns * (len(sizes) - smaller)
+                rounds = 2 * min(len(line.older) - 1, len(line.newer))
+                smaller = bisect_right(sizes, rounds)
+                before = sums[smaller] + rounds * (len(sizes) - smaller)
                 until_s = max((call.deadline for call in _living(line.calls[pid])), default=now)
                 if until_s > horizon_s or (until_s > now and before <= rate * (until_s - now)):
                     break

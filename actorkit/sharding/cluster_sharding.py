@@ -1,6 +1,7 @@
-"""Sharding over the nodes of a cluster (a shell): feeds routing and hand-offs with who is there, and what they say.
+"""Sharding over the nodes of a cluster (a shell): takes, serves and hands off shards as ``Handoffs`` decides.
 
-The placement follows the members that are up; the store says who owns what. Implements ``ShardOwner`` of the cluster.
+The placement follows the members that are up; the store says who owns what, through ``Leases``; ``Router`` is
+told, for the calls on their way. Implements ``Sharing`` of the region and ``ShardOwner`` of the cluster.
 """
 
 from __future__ import annotations
@@ -10,19 +11,33 @@ import asyncio
 from actorkit.clock import Randomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
-from actorkit.sharding.handoff import Handoffs, Phase
+from actorkit.remoting.events import Peer
+from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.handoff import (
+    Acquire,
+    AskNow,
+    Drain,
+    Evict,
+    Handoffs,
+    Offer,
+    Release,
+    Serve,
+    ShardEffect,
+    ShardPhase,
+    StopAcquiring,
+)
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardReleased, ShardsOwned
-from actorkit.sharding.messenger import Messenger, Sender
-from actorkit.sharding.ownership import Ownership
-from actorkit.sharding.placement import PlacedMember, place
+from actorkit.sharding.placement import place
 from actorkit.sharding.region import Region
 from actorkit.sharding.router import Router
 from actorkit.sharding.routing import Routing
 from actorkit.sharding.settings import ShardingSettings
+from actorkit.sharding.shard import Shard
 
 __all__ = ["ClusterSharding"]
 
+_TIMER_MIN_S = 0.001
 _POLL_S = 0.01
 """The interval at which leaving looks if it is done."""
 
@@ -33,16 +48,15 @@ class ClusterSharding:
     def __init__(
         self,
         region: Region,
-        messenger: Messenger,
+        remoting: Remoting,
         cluster: Cluster,
         *,
         shards: int,
         settings: ShardingSettings,
         randomness: Randomness,
     ) -> None:
-        address = messenger.address
-        self._address = address
-        self._messenger = messenger
+        address = remoting.address
+        self._remoting = remoting
         self._cluster = cluster
         self._region = region
         self._shards = shards
@@ -55,37 +69,42 @@ class ClusterSharding:
         routing = Routing(address, shards, settings=settings, randomness=randomness)
         self.router = Router(
             routing,
-            messenger=messenger,
+            remoting=remoting,
             deliver=region.enter,
             drives=region.drives,
             look=cluster.look,
             margin_s=settings.remote_margin_s,
         )
-        self.ownership = Ownership(
-            Handoffs(address, shards, settings=settings, quiet=region.idle),
-            router=self.router,
-            region=region,
-            send=messenger.send,
-            serves=self._serves,
-        )
-        self.incoming = Incoming(region, shards=shards, accepts=self.ownership.accepts, messenger=messenger)
-        region.share(self.router, self.ownership)
-        messenger.register(RemoteCall, lambda peer, call: self.incoming.call(peer.address, call))
-        messenger.register(RemoteReply, lambda peer, reply: self.router.answered(peer.address, reply))
-        messenger.register(RemoteReturn, lambda peer, message: self.router.returned(peer.address, message))
-        messenger.register(ShardsOwned, self._owned)
-        messenger.register(ShardReleased, self._released)
+        self.handoffs = Handoffs(address, shards, settings=settings, quiet=region.idle)
+        self._timer: asyncio.TimerHandle | None = None
+        self._telling: asyncio.Handle | None = None
+        self._carrying_out = False
+        self.tenures: dict[int, int] = {}
+        """Shards whose calls are taken here, each with its tenure."""
+        self.handed_off = 0
+        """Count of shards that were handed to others."""
+        self.taken = 0
+        """Count of shards that were acquired: handed over, or taken over from an owner that was lost."""
+        self.incoming = Incoming(region, shards=shards, accepts=self.handoffs.accepts, remoting=remoting)
+        region.share(self.router, self)
+        remoting.register(RemoteCall, lambda peer, call: self.incoming.call(peer.address, call))
+        remoting.register(RemoteReply, lambda peer, reply: self.router.answered(peer.address, reply))
+        remoting.register(RemoteReturn, lambda peer, message: self.router.returned(peer.address, message))
+        remoting.register(ShardsOwned, lambda peer, message: self._take(peer.address, message.shards))
+        remoting.register(ShardReleased, self._released)
         cluster.subscribe(self._changed)
 
     def close(self) -> None:
-        self.ownership.close()
+        for handle in (self._timer, self._telling):
+            if handle is not None:
+                handle.cancel()
         self.router.close()
 
     async def hand_over(self) -> None:
         """Returns when no shard is owned here any more, or nobody is there to take any; at the latest after
         ``ShardingSettings.drain_timeout_s``. The node is leaving, so the placement gives it nothing."""
         until_s = self._loop.time() + self._settings.drain_timeout_s
-        while self.ownership.owned and self._loop.time() < until_s and self._cluster.up:
+        while self.handoffs.owned and self._loop.time() < until_s and self._cluster.up:
             await asyncio.sleep(_POLL_S)
         # What others have sent to the shards that they took for ours is on its way back to them.
         await asyncio.sleep(_POLL_S)
@@ -93,7 +112,7 @@ class ClusterSharding:
     @property
     def waits_for_shards(self) -> bool:
         """True if some shard should be owned here, and is not yet."""
-        return Phase.WANTED in self.ownership.phases.values()
+        return ShardPhase.WANTED in self.handoffs.phases().values()
 
     async def served(self) -> None:
         """Returns when every shard that should be owned here is."""
@@ -101,6 +120,15 @@ class ClusterSharding:
             await asyncio.sleep(_POLL_S)
 
     # --------------------------------------------------------------------------------------------------------- inputs
+
+    def acquired(self, shard: Shard) -> None:
+        self.taken += shard.unbroken_since == shard.epoch
+        self.handoffs.acquired(self._loop.time(), shard.shard, shard.unbroken_since)
+        self._carry_out()
+
+    def lost(self, shard: Shard) -> None:
+        self.handoffs.lost(self._loop.time(), shard.shard)
+        self._carry_out()
 
     def confirmed(self) -> None:
         self._region.leases.confirmed()
@@ -112,8 +140,8 @@ class ClusterSharding:
         """There is a connection to a node, which is told at once what is owned here."""
         self._connected.add(address)
         self.router.connected(address)
-        if self.ownership.served:
-            self._messenger.send(address, ShardsOwned(dict(self.ownership.served)))
+        if self.tenures:
+            self._remoting.send(address, ShardsOwned(dict(self.tenures)))
 
     def lost_contact(self, address: str) -> None:
         """The connection to a node has broken, or none can be made."""
@@ -121,23 +149,17 @@ class ClusterSharding:
         self.incoming.disconnected(address)
         self.router.disconnected(address)
 
-    def _owned(self, peer: Sender, message: ShardsOwned) -> None:
-        self._take(peer.address, message.shards)
-
     def _take(self, address: str, shards: dict[int, int]) -> None:
         shards = {shard: tenure for shard, tenure in shards.items() if shard < self._shards}
         self.router.told(address, shards.items())
-        self.ownership.told(shards.items())
+        for shard, tenure in shards.items():
+            self.handoffs.told(self._loop.time(), shard, tenure)
+        self._carry_out()
 
-    def _released(self, peer: Sender, message: ShardReleased) -> None:
+    def _released(self, peer: Peer, message: ShardReleased) -> None:
         if message.shard < self._shards:
-            self.ownership.offered(message.shard)
-
-    def _serves(self, shards: dict[int, int]) -> None:
-        """Ownership here has changed: the others are told at once, and whoever misses it reads it in the store."""
-        self._cluster.serves(shards)
-        for address in sorted(self._connected):
-            self._messenger.send(address, ShardsOwned(shards))
+            self.handoffs.offered(message.shard)
+            self._carry_out()
 
     def _changed(self) -> None:
         """Members have changed, or what they say of themselves."""
@@ -153,5 +175,79 @@ class ClusterSharding:
         placed = (*up, *up.values())
         if placed != self._placed:
             self._placed = placed
-            placement = place(self._shards, [PlacedMember(name) for name in up])
-            self.ownership.placed([None if name is None else up[name] for name in placement])
+            placement = place(self._shards, up)
+            self.handoffs.placed(self._loop.time(), [None if name is None else up[name] for name in placement])
+            self._carry_out()
+
+    # ------------------------------------------------------------------------------------------------------- effects
+
+    def _carry_out(self) -> None:
+        if self._carrying_out:
+            return
+        self._carrying_out = True
+        try:
+            while effects := self.handoffs.poll():
+                for effect in effects:
+                    self._do(effect)
+        finally:
+            self._carrying_out = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if (wake_s := self.handoffs.wake_s) is not None:
+            self._timer = self._loop.call_at(max(wake_s, self._loop.time() + _TIMER_MIN_S), self._tick)
+
+    def _do(self, effect: ShardEffect) -> None:
+        region, number = self._region, effect.shard
+        shard = region.shard(number)
+        match effect:
+            case Acquire():
+                region.leases.want(shard)
+            case StopAcquiring():
+                region.leases.unwant(shard)
+            case AskNow():
+                region.leases.ask_now()
+            case Serve(tenure=tenure):
+                self._serve(number, tenure)
+                self.router.acquired(number, tenure)
+            case Drain():
+                shard.drain()
+                self._serve(number, None)
+            case Evict():
+                self._serve(number, None)
+                self.router.released(number)
+                region.evict(shard)
+            case Release():
+                region.begin_task(self._release(shard), "actorkit.release")
+            case _:
+                assert isinstance(effect, Offer)
+                self._remoting.send(effect.to, ShardReleased(number))
+
+    def _serve(self, shard: int, tenure: int | None) -> None:
+        if self.tenures.get(shard) == tenure:
+            return
+        if tenure is None:
+            del self.tenures[shard]
+        else:
+            self.tenures[shard] = tenure
+        if self._telling is None:
+            self._telling = self._loop.call_soon(self._tell)
+
+    def _tell(self) -> None:
+        """Tells the others what is served here now; whoever misses it reads it in the store."""
+        self._telling = None
+        shards = dict(self.tenures)
+        self._cluster.serves(shards)
+        for address in sorted(self._connected):
+            self._remoting.send(address, ShardsOwned(shards))
+
+    def _tick(self) -> None:
+        self._timer = None
+        self.handoffs.tick(self._loop.time())
+        self._carry_out()
+
+    async def _release(self, shard: Shard) -> None:
+        await self._region.leases.release([shard])
+        self.handed_off += 1
+        self.handoffs.released(self._loop.time(), shard.shard)
+        self._carry_out()

@@ -10,7 +10,7 @@ node that joins or leaves does not stop the others' work.
 
     ELSEWHERE ◀───▶ WANTED ───▶ OWNED ───▶ DRAINING ───▶ RELEASING ───▶ RELEASED ───▶ ELSEWHERE
 
-    to the right: placed here, acquired, its turn, quiet or time up, given up, the next owner has it or time up. To the
+    to the right: placed here, acquired, may leave, quiet or time up, given up, the next owner has it or time up. To the
     left: placed elsewhere. From wherever the lease is lost, and after a release, it goes on with WANTED or ELSEWHERE,
     as the placement has it.
 
@@ -41,23 +41,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
-from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Final
+
+import msgspec
 
 from actorkit.sharding.settings import ShardingSettings
 
 __all__ = [
+    "Acquire",
     "AskNow",
     "Drain",
-    "Effect",
     "Evict",
     "Handoffs",
     "Input",
     "Offer",
-    "Phase",
     "Release",
     "Serve",
-    "Unwant",
-    "Want",
+    "ShardEffect",
+    "ShardPhase",
+    "StopAcquiring",
 ]
 
 
@@ -66,7 +68,7 @@ _LOOK_EVERY_S: Final = 0.005
 entity."""
 
 
-class Phase(Enum):
+class ShardPhase(Enum):
     """The phase of a shard, as this node sees it."""
 
     ELSEWHERE = "elsewhere"
@@ -87,66 +89,55 @@ class Input(Enum):
     """Or on another node than before."""
     ACQUIRED = "acquired"
     LOST = "lost"
-    ITS_TURN = "its turn"
+    MAY_LEAVE = "allowed to leave"
     RELEASED = "released"
     WAITED = "waited"
     """The end of a wait: what it has waited for has come about, or does not come in time."""
 
 
-class Want(NamedTuple):
+class ShardEffect(msgspec.Struct, frozen=True):
+    """Something that the shell is to do with a shard."""
+
+    shard: int
+
+
+class Acquire(ShardEffect, frozen=True):
     """Acquire it as soon as possible (``Leases.want``)."""
 
-    shard: int
 
-
-class Unwant(NamedTuple):
+class StopAcquiring(ShardEffect, frozen=True):
     """Do not acquire it any more (``Leases.unwant``)."""
 
-    shard: int
 
-
-class AskNow(NamedTuple):
+class AskNow(ShardEffect, frozen=True):
     """Something that is wanted may be free now (``Leases.ask_now``)."""
 
-    shard: int
 
-
-class Serve(NamedTuple):
+class Serve(ShardEffect, frozen=True):
     """Its entities take calls (``Routing.acquired``)."""
 
-    shard: int
     tenure: int
 
 
-class Drain(NamedTuple):
+class Drain(ShardEffect, frozen=True):
     """Begin no more calls: they wait."""
 
-    shard: int
 
-
-class Evict(NamedTuple):
+class Evict(ShardEffect, frozen=True):
     """Let its entities leave memory, and route whatever has no answer anew (``Routing.released``).
 
     What was begun may be stored: the next owner looks that up.
     """
 
-    shard: int
 
-
-class Release(NamedTuple):
+class Release(ShardEffect, frozen=True):
     """Give the lease up (``Leases.release``)."""
 
-    shard: int
 
-
-class Offer(NamedTuple):
+class Offer(ShardEffect, frozen=True):
     """Tell the next owner that the shard is free (``ShardReleased``)."""
 
-    shard: int
     to: str
-
-
-Effect: TypeAlias = Want | Unwant | AskNow | Serve | Drain | Evict | Release | Offer
 
 
 class _Holding:
@@ -154,7 +145,7 @@ class _Holding:
 
     def __init__(self, shard: int) -> None:
         self.shard = shard
-        self.phase = Phase.ELSEWHERE
+        self.phase = ShardPhase.ELSEWHERE
         self.placed: str | None = None
         """The address of the node that should own it; ``None``: none could up to now."""
         self.tenure = 0
@@ -162,7 +153,7 @@ class _Holding:
         self.until_s = 0.0
 
 
-_OWNING = (Phase.OWNED, Phase.DRAINING, Phase.RELEASING)
+_OWNING = (ShardPhase.OWNED, ShardPhase.DRAINING, ShardPhase.RELEASING)
 
 
 class Handoffs:
@@ -184,39 +175,38 @@ class Handoffs:
         self._quiet = quiet
         self._shards = [_Holding(number) for number in range(shards)]
         self._leaving: set[int] = set()
-        """Owned shards that are to be handed off and whose turn has not come."""
+        """Owned shards that are to be handed off and wait for room among those that move."""
         self._moving: dict[int, _Holding] = {}
         """Shards that are being handed off: at most ``handoffs_max``."""
         self._look_s = 0.0
         """The time when it is looked again if those that are being drained are quiet."""
-        self._effects: list[Effect] = []
+        self._effects: list[ShardEffect] = []
 
     # --------------------------------------------------------------------------------------------------------- facts
 
     @property
     def wake_s(self) -> float | None:
         """The time when ``tick`` is due; ``None``: not before another input."""
-        waiting = [shard for shard in self._moving.values() if shard.phase is not Phase.RELEASING]
-        return min((self._look_s if each.phase is Phase.DRAINING else each.until_s for each in waiting), default=None)
+        waiting = [shard for shard in self._moving.values() if shard.phase is not ShardPhase.RELEASING]
+        return min(
+            (self._look_s if each.phase is ShardPhase.DRAINING else each.until_s for each in waiting), default=None
+        )
 
     @property
     def owned(self) -> int:
         """The number of shards that are owned here, those that are being drained included. 0: this node may leave."""
         return sum(shard.phase in _OWNING for shard in self._shards)
 
-    def phase(self, shard: int) -> Phase:
-        return self._shards[shard].phase
-
-    def phases(self) -> dict[int, Phase]:
+    def phases(self) -> dict[int, ShardPhase]:
         """Every shard with which this node has to do."""
-        return {each.shard: each.phase for each in self._shards if each.phase is not Phase.ELSEWHERE}
+        return {each.shard: each.phase for each in self._shards if each.phase is not ShardPhase.ELSEWHERE}
 
     def accepts(self, shard: int, tenure: int) -> bool:
         """True if a call is taken that was sent to this tenure."""
         each = self._shards[shard]
-        return each.tenure == tenure and each.phase is Phase.OWNED
+        return each.tenure == tenure and each.phase is ShardPhase.OWNED
 
-    def poll(self) -> list[Effect]:
+    def poll(self) -> list[ShardEffect]:
         """Returns what is to be done now, in this order."""
         effects, self._effects = self._effects, []
         return effects
@@ -253,20 +243,20 @@ class Handoffs:
     def told(self, now: float, shard: int, tenure: int) -> None:
         """Another node says that it owns the shard, since that tenure."""
         each = self._shards[shard]
-        if tenure > each.tenure and each.phase is Phase.RELEASED:
+        if tenure > each.tenure and each.phase is ShardPhase.RELEASED:
             self._handle(now, each, Input.WAITED)
             self._start(now)
 
     def offered(self, shard: int) -> None:
         """Its former owner has given the shard up for us. Where the placement has not told us yet, it soon will."""
-        if self._shards[shard].phase is Phase.WANTED:
+        if self._shards[shard].phase is ShardPhase.WANTED:
             self._effects.append(AskNow(shard))
 
     def tick(self, now: float) -> None:
         self._look_s = now + _LOOK_EVERY_S
         for each in list(self._moving.values()):
-            is_quiet = each.phase is Phase.DRAINING and self._quiet(each.shard)
-            if is_quiet or (each.phase is not Phase.RELEASING and each.until_s <= now):
+            is_quiet = each.phase is ShardPhase.DRAINING and self._quiet(each.shard)
+            if is_quiet or (each.phase is not ShardPhase.RELEASING and each.until_s <= now):
                 self._handle(now, each, Input.WAITED)
         self._start(now)
 
@@ -282,28 +272,28 @@ class Handoffs:
         """Starts as many hand-offs as there is room for."""
         room = self._settings.handoffs_max - len(self._moving)
         for shard in sorted(self._leaving)[: max(room, 0)]:
-            self._handle(now, self._shards[shard], Input.ITS_TURN)
+            self._handle(now, self._shards[shard], Input.MAY_LEAVE)
 
     def _nothing(self, now: float, each: _Holding) -> None:
         pass
 
     def _want(self, now: float, each: _Holding) -> None:
-        each.phase = Phase.WANTED
+        each.phase = ShardPhase.WANTED
         self._moving.pop(each.shard, None)
         self._leaving.discard(each.shard)
-        self._effects.append(Want(each.shard))
+        self._effects.append(Acquire(each.shard))
 
     def _unwant(self, now: float, each: _Holding) -> None:
-        self._effects.append(Unwant(each.shard))
+        self._effects.append(StopAcquiring(each.shard))
         self._is_elsewhere(now, each)
 
     def _is_elsewhere(self, now: float, each: _Holding) -> None:
-        each.phase = Phase.ELSEWHERE
+        each.phase = ShardPhase.ELSEWHERE
         self._moving.pop(each.shard, None)
         self._leaving.discard(each.shard)
 
     def _own(self, now: float, each: _Holding) -> None:
-        each.phase = Phase.OWNED
+        each.phase = ShardPhase.OWNED
         self._effects.append(Serve(each.shard, each.tenure))
         if each.placed != self._node:
             self._leaving.add(each.shard)
@@ -320,12 +310,12 @@ class Handoffs:
         if self._quiet(each.shard):
             self._release(now, each)
             return
-        each.phase = Phase.DRAINING
+        each.phase = ShardPhase.DRAINING
         each.until_s = now + self._settings.handoff_drain_s
         self._effects.append(Drain(each.shard))
 
     def _release(self, now: float, each: _Holding) -> None:
-        each.phase = Phase.RELEASING
+        each.phase = ShardPhase.RELEASING
         self._effects += [Evict(each.shard), Release(each.shard)]
 
     def _lose(self, now: float, each: _Holding) -> None:
@@ -339,7 +329,7 @@ class Handoffs:
         if each.placed == self._node:
             self._want(now, each)
             return
-        each.phase = Phase.RELEASED
+        each.phase = ShardPhase.RELEASED
         each.until_s = now + self._settings.handoff_confirm_s
         self._offer(now, each)
 
@@ -348,28 +338,28 @@ class Handoffs:
         assert each.placed is not None
         self._effects.append(Offer(each.shard, each.placed))
 
-    transitions: ClassVar[Mapping[tuple[Phase, Input], Any]] = {
-        (Phase.ELSEWHERE, Input.PLACED_HERE): _want,
-        (Phase.ELSEWHERE, Input.PLACED_ELSEWHERE): _nothing,
-        (Phase.WANTED, Input.PLACED_ELSEWHERE): _unwant,
-        (Phase.WANTED, Input.ACQUIRED): _own,
-        (Phase.OWNED, Input.PLACED_HERE): _stays,
-        (Phase.OWNED, Input.PLACED_ELSEWHERE): _will_leave,
-        (Phase.OWNED, Input.ACQUIRED): _own,
-        (Phase.OWNED, Input.LOST): _lose,
-        (Phase.OWNED, Input.ITS_TURN): _drain,
-        (Phase.DRAINING, Input.PLACED_HERE): _nothing,
-        (Phase.DRAINING, Input.PLACED_ELSEWHERE): _nothing,
-        (Phase.DRAINING, Input.ACQUIRED): _nothing,
-        (Phase.DRAINING, Input.LOST): _lose,
-        (Phase.DRAINING, Input.WAITED): _release,
-        (Phase.RELEASING, Input.PLACED_HERE): _nothing,
-        (Phase.RELEASING, Input.PLACED_ELSEWHERE): _nothing,
-        (Phase.RELEASING, Input.ACQUIRED): _nothing,
-        (Phase.RELEASING, Input.LOST): _nothing,
-        (Phase.RELEASING, Input.RELEASED): _gave_up,
-        (Phase.RELEASED, Input.PLACED_HERE): _want,
-        (Phase.RELEASED, Input.PLACED_ELSEWHERE): _offer,
-        (Phase.RELEASED, Input.WAITED): _is_elsewhere,
+    transitions: ClassVar[Mapping[tuple[ShardPhase, Input], Any]] = {
+        (ShardPhase.ELSEWHERE, Input.PLACED_HERE): _want,
+        (ShardPhase.ELSEWHERE, Input.PLACED_ELSEWHERE): _nothing,
+        (ShardPhase.WANTED, Input.PLACED_ELSEWHERE): _unwant,
+        (ShardPhase.WANTED, Input.ACQUIRED): _own,
+        (ShardPhase.OWNED, Input.PLACED_HERE): _stays,
+        (ShardPhase.OWNED, Input.PLACED_ELSEWHERE): _will_leave,
+        (ShardPhase.OWNED, Input.ACQUIRED): _own,
+        (ShardPhase.OWNED, Input.LOST): _lose,
+        (ShardPhase.OWNED, Input.MAY_LEAVE): _drain,
+        (ShardPhase.DRAINING, Input.PLACED_HERE): _nothing,
+        (ShardPhase.DRAINING, Input.PLACED_ELSEWHERE): _nothing,
+        (ShardPhase.DRAINING, Input.ACQUIRED): _nothing,
+        (ShardPhase.DRAINING, Input.LOST): _lose,
+        (ShardPhase.DRAINING, Input.WAITED): _release,
+        (ShardPhase.RELEASING, Input.PLACED_HERE): _nothing,
+        (ShardPhase.RELEASING, Input.PLACED_ELSEWHERE): _nothing,
+        (ShardPhase.RELEASING, Input.ACQUIRED): _nothing,
+        (ShardPhase.RELEASING, Input.LOST): _nothing,
+        (ShardPhase.RELEASING, Input.RELEASED): _gave_up,
+        (ShardPhase.RELEASED, Input.PLACED_HERE): _want,
+        (ShardPhase.RELEASED, Input.PLACED_ELSEWHERE): _offer,
+        (ShardPhase.RELEASED, Input.WAITED): _is_elsewhere,
     }
     """The effect of each input in each phase. What is not here cannot happen: it is a defect, and raises."""

@@ -17,6 +17,7 @@ import msgspec
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call
+from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import (
     Failure,
     RemoteCall,
@@ -24,7 +25,6 @@ from actorkit.sharding.messages import (
     RemoteReturn,
     failure_of,
 )
-from actorkit.sharding.messenger import Messenger
 from actorkit.sharding.region import Region
 
 __all__ = ["Incoming"]
@@ -46,14 +46,14 @@ class Incoming:
         *,
         shards: int,
         accepts: Callable[[int, int], bool],
-        messenger: Messenger,
+        remoting: Remoting,
     ) -> None:
         """``accepts(shard, tenure)`` says whether a shard is owned here under that tenure, and takes calls."""
         self._region = region
         self._here = region.memory.here
         self._shards = shards
         self._accepts = accepts
-        self._messenger = messenger
+        self._remoting = remoting
         self._taken: dict[str, dict[int, Call[Any]]] = {}
         """By sender and number: calls that were taken and have not ended."""
         self._returns: dict[str, list[tuple[int, bool]]] = {}
@@ -75,7 +75,7 @@ class Incoming:
                 raise ConfigurationError(f"{pid} is not in shard {message.shard}: the number of shards differs")
         except (ConfigurationError, msgspec.MsgspecError, ValueError, TypeError) as error:
             refusal = Unavailable(
-                str(pid), f"the node at {self._messenger.address}, which owns it, cannot take it: {error}"
+                str(pid), f"the node at {self._remoting.address}, which owns it, cannot take it: {error}"
             )
             self._tell(sender, RemoteReply(message.number, failure=failure_of(refusal, str(pid))))
             return
@@ -131,10 +131,10 @@ class Incoming:
         kind = call.handler.kind
         fill = _FILL[kind] if len(reply) > _SMALL_BYTES else inf
         try:
-            if self._messenger.send(sender, RemoteReply(number, reply), fill) or fill == inf:
+            if self._remoting.send(sender, RemoteReply(number, reply), fill) or fill == inf:
                 # What is always taken, except where nobody waits for it.
                 return None
-            full = self._messenger.full(sender, fill)
+            full = self._remoting.full(sender, fill)
             if kind == "query":
                 return full
             why = f"its reply of {len(reply)} bytes finds no room: {full.what} is at its limit ({full.limit})"
@@ -145,7 +145,7 @@ class Incoming:
     def _tell(self, sender: str, message: RemoteReply | RemoteReturn) -> None:
         """Sends what its receiver waits for, however much waits for that already: there is at most one for each of its
         calls. Without a connection nobody waits, and the calls come again."""
-        self._messenger.send(sender, message, inf)
+        self._remoting.send(sender, message, inf)
 
     def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:
         """The call goes back, with the others of this turn of the loop: its sender puts them in order."""

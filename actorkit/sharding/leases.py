@@ -22,7 +22,7 @@ from actorkit.journal.protocols import Acquired, MemberStore
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["Leases", "Membership"]
+__all__ = ["Leases", "LocalMember"]
 
 _log = structlog.get_logger("actorkit.sharding")
 _BACKOFF_FIRST_S = 0.05
@@ -34,7 +34,7 @@ _SAY_AGAIN_S = 60.0
 """The interval at which it is said again that shards are waited for, while they are the same owners'."""
 
 
-class Membership(Protocol):
+class LocalMember(Protocol):
     """This node among the others, as ``Cluster`` has it."""
 
     @property
@@ -51,23 +51,6 @@ class Membership(Protocol):
         ...
 
 
-class _Confirmation:
-    """Somebody waits to hear whether memory of a shard, seen under an epoch, still counts."""
-
-    __slots__ = ("decided", "epoch", "shard")
-
-    def __init__(self, shard: Shard, epoch: int, decided: Callable[[bool], None]) -> None:
-        self.shard = shard
-        self.epoch = epoch
-        self.decided = decided
-
-    @property
-    def unbroken(self) -> bool:
-        """True if nobody else can have written since this epoch: else a later one does not confirm what rests on its
-        memory."""
-        return self.epoch >= self.shard.unbroken_since
-
-
 class Leases:
     """All leases of one process."""
 
@@ -75,7 +58,7 @@ class Leases:
         self,
         store: MemberStore,
         *,
-        membership: Membership,
+        membership: LocalMember,
         settings: ShardingSettings,
         acquired: Callable[[Shard, bool, int], None],
         lost: Callable[[Shard], None],
@@ -94,8 +77,8 @@ class Leases:
         self._wake = asyncio.Event()
         self._retry: asyncio.TimerHandle | None = None
         """The timer for asking again for shards that others have: one for all, set anew by each answer."""
-        self._confirmations: dict[_Confirmation, None] = {}
-        """In the order in which they were asked for; at most one for each entity in memory."""
+        self._confirmations: list[tuple[Shard, int, Callable[[bool], None]]] = []
+        """The arguments of each ``confirm`` that has no answer, in order; at most one for each entity in memory."""
         self._given_up: dict[int, int] = {}
         """The epochs of shards that were given up, of which the store has not been told."""
         self._giving_up = asyncio.Lock()
@@ -184,11 +167,6 @@ class Leases:
             {each.shard: each.epoch for each in statuses if each.owner == owner and each.shard not in known}
         )
 
-    @property
-    def wanted(self) -> int:
-        """The number of shards that are wanted and not yet acquired."""
-        return len(self._wanted)
-
     # ----------------------------------------------------------------------------------------------------- acquiring
 
     async def _acquire_wanted(self) -> None:
@@ -232,7 +210,7 @@ class Leases:
                     unbroken = shard.acquired(answer.epoch)
                     self._acquired(shard, unbroken, answer.head)
                     if (given := given + 1) % _AT_ONCE == 0:
-                        # All that has waited for them has just been delivered: others have their turn in between.
+                        # All that has waited for them has just been delivered: other work runs in between.
                         await asyncio.sleep(0)
                 else:
                     self.held_by[answer.shard] = answer.owner
@@ -289,25 +267,22 @@ class Leases:
     # ---------------------------------------------------------------------------------------------------- confirming
 
     def confirm(self, shard: Shard, epoch: int, decided: Callable[[bool], None]) -> None:
-        self._confirmations[_Confirmation(shard, epoch, decided)] = None
+        self._confirmations.append((shard, epoch, decided))
         self._membership.look()
 
     def _settle(self) -> None:
         """Says what is known by now to those who wait for it."""
-        for waiting in list(self._confirmations):
-            if not waiting.shard.epoch or not waiting.unbroken:
-                self._decide(waiting, still_counts=False)
-            elif waiting.shard.lease_is_valid():
-                self._decide(waiting, still_counts=True)
-
-    def _decide(self, waiting: _Confirmation, still_counts: bool) -> None:
-        if waiting not in self._confirmations:
-            return
-        del self._confirmations[waiting]
-        try:
-            waiting.decided(still_counts)
-        except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
-            _log.critical("leases.decision_crashed", shard=waiting.shard.shard, exc_info=error)
+        asked, self._confirmations = self._confirmations, []
+        for shard, epoch, decided in asked:
+            # A later epoch confirms nothing where somebody else may have written in between.
+            unbroken = shard.epoch != 0 and epoch >= shard.unbroken_since
+            if unbroken and not shard.lease_is_valid():
+                self._confirmations.append((shard, epoch, decided))
+                continue
+            try:
+                decided(unbroken)
+            except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
+                _log.critical("leases.decision_crashed", shard=shard.shard, exc_info=error)
 
     def _report(self, error: JournalError, what: str) -> None:
         _log.warning(what, why=str(error))

@@ -38,9 +38,8 @@ from actorkit.errors import (
     Rejected,
     Unavailable,
 )
-from actorkit.ids import ENTITY_ID_MAX_CHARS
+from actorkit.ids import ENTITY_ID_MAX_CHARS, Trace
 from actorkit.persistence.records import decode_outcome, encode_rejection
-from actorkit.tracing import Trace
 
 __all__ = [
     "MESSAGES",

@@ -24,7 +24,7 @@ from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.messages import DELIVERY
 from actorkit.persistence.services import EntityServices
 from actorkit.sharding.entities import Entities
-from actorkit.sharding.leases import Leases, Membership
+from actorkit.sharding.leases import Leases, LocalMember
 from actorkit.sharding.messages import RemoteCall
 from actorkit.sharding.router import Router
 from actorkit.sharding.settings import ShardingSettings
@@ -59,7 +59,7 @@ class Region:
         *,
         node: NodeId,
         shards: int,
-        membership: Membership,
+        membership: LocalMember,
         settings: ShardingSettings,
         taken_over: Callable[[int, int, int], None] = lambda shard, epoch, head: None,
         unread: Callable[[PersistenceId], None] = lambda pid: None,
@@ -83,7 +83,7 @@ class Region:
         self._tasks: set[asyncio.Task[None]] = set()
         self._router: Router
         self._sharing: Sharing
-        self._lanes: Container[PersistenceId] = ()
+        self._pipelines: Container[PersistenceId] = ()
         """Entities of which calls are on their way, which others must not overtake."""
         self.served: Callable[[Shard], None] = lambda shard: None
         """Called with each shard that has come to be owned here."""
@@ -228,7 +228,7 @@ class Region:
     def share(self, router: Router, sharing: Sharing) -> None:
         """Before any call: who takes calls to where they belong, and who decides what is owned here."""
         self._router = router
-        self._lanes = router.lanes
+        self._pipelines = router.pipelines
         self._sharing = sharing
 
     def arrived(self, pid: PersistenceId, handler: Handler, args: tuple[Any, ...], message: RemoteCall) -> Call[Any]:
@@ -265,7 +265,7 @@ class Region:
         entity = self._here.get(call.pid)
         if self.is_stopping:
             self._refuse_stopping(call)
-        elif entity is not None and entity.shard.direct and call.pid not in self._lanes:
+        elif entity is not None and entity.shard.direct and call.pid not in self._pipelines:
             self.memory.take(entity, call)
         else:
             self._router.submit(self._number_of(call), call)

@@ -11,18 +11,16 @@ from collections.abc import Callable, Collection, Container, Iterable
 from typing import Any
 
 import msgspec
-import structlog
 
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
-from actorkit.sharding.messenger import Messenger
-from actorkit.sharding.routing import Deliver, Fail, Routing, Send
+from actorkit.sharding.routing import Deliver, Fail, Routing, SendCall
 
 __all__ = ["Router"]
 
-_log = structlog.get_logger("actorkit.sharding")
 _TIMER_MIN_S = 0.001
 
 
@@ -33,7 +31,7 @@ class Router:
         self,
         routing: Routing,
         *,
-        messenger: Messenger,
+        remoting: Remoting,
         deliver: Callable[[Call[Any]], None],
         drives: Callable[[Call[Any]], bool] = lambda call: True,
         look: Callable[[], None],
@@ -43,8 +41,8 @@ class Router:
         take, ``look`` reads in the store who owns what. ``margin_s`` of the
         time that remains for a call is left for the way back."""
         self._routing = routing
-        self._messenger = messenger
-        self._send = messenger.send
+        self._remoting = remoting
+        self._send = remoting.send
         self._deliver = deliver
         self._drives = drives
         self._look = look
@@ -65,9 +63,9 @@ class Router:
             call.give_up("its node has stopped")
 
     @property
-    def lanes(self) -> Container[PersistenceId]:
+    def pipelines(self) -> Container[PersistenceId]:
         """Entities of which calls are on their way, which a new one must not overtake. Always up to date."""
-        return self._routing.lanes
+        return self._routing.pipelines
 
     @property
     def pending(self) -> int:
@@ -133,7 +131,7 @@ class Router:
         try:
             while effects := self._routing.poll():
                 for effect in effects:
-                    if type(effect) is Send:
+                    if type(effect) is SendCall:
                         self._send_call(effect)
                     elif type(effect) is Deliver:
                         self._deliver(effect.call)
@@ -157,7 +155,7 @@ class Router:
             self._due_s = max(wake_s, self._loop.time() + _TIMER_MIN_S)
             self._timer = self._loop.call_at(self._due_s, self._tick)
 
-    def _send_call(self, effect: Send) -> None:
+    def _send_call(self, effect: SendCall) -> None:
         call = effect.call
         now_s = self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
@@ -170,7 +168,7 @@ class Router:
                 if self._send(effect.node, _message(effect, remaining_s, now_s - call.begun_s)):
                     self.sent += 1
                     return
-                failure = self._messenger.full(effect.node)
+                failure = self._remoting.full(effect.node)
             except WireError as error:
                 failure = Unavailable(str(call.pid), f"it cannot be sent to {effect.node}: {error}")
         else:
@@ -180,7 +178,7 @@ class Router:
         call.fail(failure)
 
 
-def _message(effect: Send, remaining_s: float, age_s: float) -> RemoteCall:
+def _message(effect: SendCall, remaining_s: float, age_s: float) -> RemoteCall:
     call = effect.call
     signature, args = call.handler.signature, call.args
     return RemoteCall(

@@ -9,7 +9,7 @@ returns them.
 later ones follow at once to the same owner under the same tenure; otherwise, and as soon as one has come back, they are
 held back until every one that is out has been answered, has come back, or its connection is lost. Then all go on
 together, in order. So whatever an owner runs, it runs in order, and it needs no memory of its callers. Calls of other
-entities do not wait for that: what is held back is the *lane* of one entity. A lane exists only while it has calls, so
+entities do not wait for that: what is held back is the *pipeline* of one entity. It exists only while it has calls, so
 memory is bounded by the number of calls.
 
 **Once.** A call whose connection was lost may have been run, and so may one that came back marked so: it goes out again
@@ -22,7 +22,7 @@ How the shell uses it: nodes are remoting addresses, ``now`` is the loop's time.
 
 =============================  =======================================================================================
 a caller's call comes in       ``submit``; not needed where the shard is owned here and its entity has none of the
-                               ``lanes``: such a call may be delivered at once
+                               ``pipelines``: such a call may be delivered at once
 ``RemoteReply`` from a node    ``answered``: gives the call that is to be ended, or ``None`` for an old answer
 it could not be sent           ``answered``, too
 ``RemoteReturn`` from a node   ``returned``
@@ -53,7 +53,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharding.settings import ShardingSettings
 
-__all__ = ["Deliver", "Effect", "Fail", "Look", "Routing", "Send"]
+__all__ = ["Deliver", "Effect", "Fail", "ReadOwners", "Routing", "SendCall"]
 
 _TRY_EVERY_S: Final = 0.25
 """How often what is held back is looked at, beside everything that says that it may go on."""
@@ -64,7 +64,7 @@ _NO_OWNERS: Final = "no node of the cluster owns shards, as all have owns=False:
 _by_order = attrgetter("order")
 
 
-class Send(NamedTuple):
+class SendCall(NamedTuple):
     """Send the call to that node, with the time that remains. Until it is answered nobody knows whether it was run."""
 
     node: str
@@ -87,14 +87,14 @@ class Fail(NamedTuple):
     error: CallError
 
 
-class Look(NamedTuple):
+class ReadOwners(NamedTuple):
     """Look in the store who owns what: somebody waits for it."""
 
 
-Effect: TypeAlias = Send | Deliver | Fail | Look
+Effect: TypeAlias = SendCall | Deliver | Fail | ReadOwners
 
 
-class _Lane:
+class _Pipeline:
     """The calls of one entity that are on their way."""
 
     __slots__ = ("held", "node", "out", "pid", "shard", "tenure")
@@ -109,10 +109,10 @@ class _Lane:
         self.held: list[Call[Any]] = []
 
 
-class _Route:
+class _ShardRoute:
     """The owner of a shard, as far as is known, and the calls that are held back."""
 
-    __slots__ = ("held", "here", "lanes", "owner", "refuses", "tenure")
+    __slots__ = ("held", "here", "owner", "pipelines", "refuses", "tenure")
 
     def __init__(self) -> None:
         self.here = False
@@ -123,7 +123,7 @@ class _Route:
         """The newest of which an owner has told."""
         self.refuses = False
         """The owner has returned a call of its own tenure, as one that stops does: it is tried again later."""
-        self.lanes: dict[PersistenceId, _Lane] = {}
+        self.pipelines: dict[PersistenceId, _Pipeline] = {}
         """Of entities of which calls are held back."""
         self.held = 0
 
@@ -134,11 +134,11 @@ class Routing:
     def __init__(self, node: str, shards: int, *, settings: ShardingSettings, randomness: Randomness) -> None:
         self._node = node
         self._settings = settings
-        self._shards = [_Route() for _ in range(shards)]
+        self._shards = [_ShardRoute() for _ in range(shards)]
         self._connected: set[str] = set()
         self._has_owners = True
         """False: all that live only ask."""
-        self.lanes: dict[PersistenceId, _Lane] = {}
+        self.pipelines: dict[PersistenceId, _Pipeline] = {}
         """Of entities of which calls are on their way, which a new one must not overtake."""
         self._out: dict[str, dict[int, Call[Any]]] = {}
         """By node and number, in the order of sending."""
@@ -176,58 +176,58 @@ class Routing:
 
     def submit(self, now: float, call: Call[Any], number: int) -> None:
         """A call is to go to its entity, which is in the shard of that number."""
-        shard, lane = self._shards[number], self.lanes.get(call.pid)
-        if shard.here and lane is None:
+        shard, pipeline = self._shards[number], self.pipelines.get(call.pid)
+        if shard.here and pipeline is None:
             self._effects.append(Deliver(call))
             return
         settings = self._settings
         full = self._count >= settings.calls_max or shard.held >= settings.buffer_max_calls
         if full and not self._makes_room(now, call, number):
             return
-        lane = self.lanes.get(call.pid)
-        if lane is None:
-            lane = self.lanes[call.pid] = _Lane(call.pid, number)
+        pipeline = self.pipelines.get(call.pid)
+        if pipeline is None:
+            pipeline = self.pipelines[call.pid] = _Pipeline(call.pid, number)
         self._count += 1
         owner = self._way(shard)
-        if owner is None or owner == self._node or not self._may_follow(lane, owner, shard.tenure):
-            self._hold(now, lane, call)
+        if owner is None or owner == self._node or not self._may_follow(pipeline, owner, shard.tenure):
+            self._hold(now, pipeline, call)
         else:
-            self._send(lane, call, owner, shard.tenure)
+            self._send(pipeline, call, owner, shard.tenure)
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
         """The node has answered that sending; the call that is ended by it, unless the answer is an old one."""
         call = self._out.get(node, {}).pop(number, None)
         if call is not None:
-            lane = self.lanes[call.pid]
+            pipeline = self.pipelines[call.pid]
             self._count -= 1
-            lane.out -= 1
-            self._go_on(lane)
+            pipeline.out -= 1
+            self._go_on(pipeline)
         return call
 
     def returned(self, now: float, node: str, numbers: Iterable[int], acted: Collection[int] = ()) -> None:
         """The node has sent calls back, as ``RemoteReturn`` has it."""
         out = self._out.get(node, {})
-        lanes: dict[_Lane, None] = {}
+        pipelines: dict[_Pipeline, None] = {}
         for number in numbers:
             call = out.pop(number, None)
             if call is not None:
-                lane = self._take_back(now, call, again=number in acted)
-                lanes[lane] = None
-                shard = self._shards[lane.shard]
-                shard.refuses |= (shard.owner, shard.tenure) == (node, lane.tenure)
+                pipeline = self._take_back(now, call, again=number in acted)
+                pipelines[pipeline] = None
+                shard = self._shards[pipeline.shard]
+                shard.refuses |= (shard.owner, shard.tenure) == (node, pipeline.tenure)
         # All have been taken back before any goes on.
-        for lane in lanes:
-            self._go_on(lane)
+        for pipeline in pipelines:
+            self._go_on(pipeline)
 
     def give_up(self) -> list[Call[Any]]:
         """The region stops: the calls that are held back, and will not go out any more."""
         held: list[Call[Any]] = []
         for shard in self._shards:
-            for lane in shard.lanes.values():
-                held += lane.held
-                lane.held = []
-                self._forget_empty(lane)
-            shard.lanes, shard.held = {}, 0
+            for pipeline in shard.pipelines.values():
+                held += pipeline.held
+                pipeline.held = []
+                self._forget_empty(pipeline)
+            shard.pipelines, shard.held = {}, 0
         self._count -= len(held)
         self._held = 0
         return sorted(held, key=_by_order)
@@ -273,9 +273,9 @@ class Routing:
         if node == self._node:
             return
         self._connected.discard(node)
-        lanes = {self._take_back(now, call, again=True): None for call in self._out.pop(node, {}).values()}
-        for lane in lanes:
-            self._go_on(lane)
+        pipelines = {self._take_back(now, call, again=True): None for call in self._out.pop(node, {}).values()}
+        for pipeline in pipelines:
+            self._go_on(pipeline)
 
     def members(self, now: float, addresses: Collection[str], *, has_owners: bool) -> None:
         """All that live, those that are leaving included, and whether any of them may own shards.
@@ -304,63 +304,63 @@ class Routing:
                 if not self._has_owners:
                     self._say_why(now, shard)
         if self._held:
-            self._effects.append(Look())
+            self._effects.append(ReadOwners())
 
     # -------------------------------------------------------------------------------------------------------- inside
 
-    def _way(self, shard: _Route) -> str | None:
+    def _way(self, shard: _ShardRoute) -> str | None:
         """Where calls of the shard can go now."""
         if shard.here:
             return self._node
         return shard.owner if shard.owner in self._connected and not shard.refuses else None
 
-    def _may_follow(self, lane: _Lane, owner: str, tenure: int) -> bool:
+    def _may_follow(self, pipeline: _Pipeline, owner: str, tenure: int) -> bool:
         """True if a call may go to the owner at once, without overtaking those that are on their way already."""
-        return not lane.held and (not lane.out or (lane.node == owner and lane.tenure == tenure))
+        return not pipeline.held and (not pipeline.out or (pipeline.node == owner and pipeline.tenure == tenure))
 
-    def _send(self, lane: _Lane, call: Call[Any], node: str, tenure: int) -> None:
+    def _send(self, pipeline: _Pipeline, call: Call[Any], node: str, tenure: int) -> None:
         number = self._numbers = self._numbers + 1
         out = self._out.get(node)
         if out is None:
             out = self._out[node] = {}
         out[number] = call
-        lane.out += 1
-        lane.node = node
-        lane.tenure = tenure
-        self._effects.append(Send(node, call, number, lane.shard, tenure))
+        pipeline.out += 1
+        pipeline.node = node
+        pipeline.tenure = tenure
+        self._effects.append(SendCall(node, call, number, pipeline.shard, tenure))
 
-    def _hold(self, now: float, lane: _Lane, call: Call[Any]) -> None:
-        shard = self._shards[lane.shard]
-        lane.held.append(call)
-        shard.lanes[lane.pid] = lane
+    def _hold(self, now: float, pipeline: _Pipeline, call: Call[Any]) -> None:
+        shard = self._shards[pipeline.shard]
+        pipeline.held.append(call)
+        shard.pipelines[pipeline.pid] = pipeline
         shard.held += 1
         if not self._held:
             self._try_at_s = now + _TRY_EVERY_S
         self._held += 1
 
-    def _take_back(self, now: float, call: Call[Any], *, again: bool) -> _Lane:
+    def _take_back(self, now: float, call: Call[Any], *, again: bool) -> _Pipeline:
         """It was out, and is not any more."""
-        lane = self.lanes[call.pid]
-        lane.out -= 1
+        pipeline = self.pipelines[call.pid]
+        pipeline.out -= 1
         if call.queue_again(executed_perhaps=again):
-            self._hold(now, lane, call)
+            self._hold(now, pipeline, call)
         else:
             self._count -= 1
-        return lane
+        return pipeline
 
-    def _all_go_on(self, shard: _Route) -> None:
-        for lane in list(shard.lanes.values()):
-            self._go_on(lane)
+    def _all_go_on(self, shard: _ShardRoute) -> None:
+        for pipeline in list(shard.pipelines.values()):
+            self._go_on(pipeline)
 
-    def _go_on(self, lane: _Lane) -> None:
-        """Sends on what a lane holds back, if it may go; a lane without calls is forgotten."""
-        if lane.out:
+    def _go_on(self, pipeline: _Pipeline) -> None:
+        """Sends on what a pipeline holds back, if it may go; a pipeline without calls is forgotten."""
+        if pipeline.out:
             return
-        shard = self._shards[lane.shard]
+        shard = self._shards[pipeline.shard]
         owner = self._way(shard)
-        if lane.held and owner is not None:
-            held, lane.held = lane.held, []
-            del shard.lanes[lane.pid]
+        if pipeline.held and owner is not None:
+            held, pipeline.held = pipeline.held, []
+            del shard.pipelines[pipeline.pid]
             shard.held -= len(held)
             self._held -= len(held)
             held.sort(key=_by_order)
@@ -371,17 +371,17 @@ class Routing:
                     self._count -= 1
                     self._effects.append(Deliver(call))
                 else:
-                    self._send(lane, call, owner, shard.tenure)
-        self._forget_empty(lane)
+                    self._send(pipeline, call, owner, shard.tenure)
+        self._forget_empty(pipeline)
 
-    def _forget_empty(self, lane: _Lane) -> None:
-        if not lane.held and not lane.out:
-            self.lanes.pop(lane.pid, None)
+    def _forget_empty(self, pipeline: _Pipeline) -> None:
+        if not pipeline.held and not pipeline.out:
+            self.pipelines.pop(pipeline.pid, None)
 
-    def _say_why(self, now: float, shard: _Route) -> None:
+    def _say_why(self, now: float, shard: _ShardRoute) -> None:
         """Ends the calls that have no time left for another try: their deadline would not say what is wrong."""
-        for lane in shard.lanes.values():
-            for call in lane.held:
+        for pipeline in shard.pipelines.values():
+            for call in pipeline.held:
                 if call.deadline <= now + _TRY_EVERY_S:
                     self._effects.append(Fail(call, Unavailable(str(call.pid), _NO_OWNERS)))
 
@@ -401,15 +401,15 @@ class Routing:
         self._effects.append(Fail(call, Overloaded(full, limit=limit)))
         return False
 
-    def _purge(self, shard: _Route) -> None:
+    def _purge(self, shard: _ShardRoute) -> None:
         """Forgets calls that have ended while they were held back."""
-        for lane in list(shard.lanes.values()):
-            living = [call for call in lane.held if not call.has_ended]
-            gone = len(lane.held) - len(living)
-            lane.held = living
+        for pipeline in list(shard.pipelines.values()):
+            living = [call for call in pipeline.held if not call.has_ended]
+            gone = len(pipeline.held) - len(living)
+            pipeline.held = living
             shard.held -= gone
             self._held -= gone
             self._count -= gone
             if not living:
-                del shard.lanes[lane.pid]
-                self._forget_empty(lane)
+                del shard.pipelines[pipeline.pid]
+                self._forget_empty(pipeline)

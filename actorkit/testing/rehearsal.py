@@ -1,7 +1,7 @@
 """Rehearsal: one handler of one entity is run for its test, without a loop, a journal, a clock or a random source.
 
-The entity's history is decoded and folded by the ``EntityType`` that production uses, and the ``Decision`` is the one in
-which production runs handlers, so what passes here passes there. What differs is the surroundings: time stands still,
+The entity's history is decoded and folded by the ``EntityType`` that production uses, and the ``Decision`` is the one
+in which production runs handlers, so what passes here passes there. Only the surroundings differ: time stands still,
 ids are numbered, and what the handler sends, or wants to be reminded of, is only noted down.
 
 Afterwards the rehearsal looks for two mistakes that stay hidden in production until an entity is recovered: a state

@@ -19,12 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from actorkit.errors import CallError, EventError, IdempotencyKeyReused, JournalError, Rejected, StepFailed
-from actorkit.ids import PersistenceId
+from actorkit.ids import PersistenceId, Trace
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import check_size
 from actorkit.sharding.shard import Shard
-from actorkit.tracing import Trace
 from actorkit.workflow.execution import (
     BodyRefused,
     Ending,

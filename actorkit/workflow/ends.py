@@ -16,7 +16,8 @@ from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.sharding.messenger import Messenger, Sender
+from actorkit.remoting.events import Peer
+from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.execution import Follower
 from actorkit.workflow.history import RunHistory
@@ -51,7 +52,7 @@ class Ends(Follower):
     def __init__(
         self,
         region: Region,
-        messenger: Messenger,
+        remoting: Remoting,
         listening: Listening,
         *,
         shards: int,
@@ -59,7 +60,7 @@ class Ends(Follower):
     ) -> None:
         """``owner(shard)`` is the address of the other node that has the shard, if one is known."""
         self._region = region
-        self._messenger = messenger
+        self._remoting = remoting
         self.listen = listening.listen
         self._shards = shards
         self._owner = owner
@@ -68,8 +69,8 @@ class Ends(Follower):
         """The callers that wait here, by stream."""
         self._followed: dict[str, dict[str, None]] = {}
         """The addresses of nodes with waiting callers, by stream."""
-        messenger.register(RunFollowed, self._is_followed)
-        messenger.register(RunEnded, lambda _, message: self._told(message.stream, message.result, message.refusal))
+        remoting.register(RunFollowed, self._is_followed)
+        remoting.register(RunEnded, lambda _, message: self._told(message.stream, message.result, message.refusal))
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)
@@ -100,7 +101,7 @@ class Ends(Follower):
         waiting[future] = None
         shard = shard_of(stream, self._shards)
         if not self._region.shard(shard).direct and (owner := self._owner(shard)) is not None:
-            self._messenger.send(owner, RunFollowed(stream))
+            self._remoting.send(owner, RunFollowed(stream))
         timer = self._loop.call_later(within_s, _give_up, future)
         try:
             return await future
@@ -114,14 +115,14 @@ class Ends(Follower):
         """A run has ended here, and that is durable."""
         self._told(stream, result, refusal)
         for address in self._followed.pop(stream, ()):
-            self._messenger.send(address, RunEnded(stream, result, refusal))
+            self._remoting.send(address, RunEnded(stream, result, refusal))
 
     def _told(self, stream: str, result: bytes, refusal: bytes) -> None:
         for future in self._waiting.get(stream, ()):
             if not future.done():
                 future.set_result((result, refusal))
 
-    def _is_followed(self, peer: Sender, message: RunFollowed) -> None:
+    def _is_followed(self, peer: Peer, message: RunFollowed) -> None:
         stream = message.stream
         if not self._region.shard(shard_of(stream, self._shards)).direct:
             return

@@ -17,7 +17,8 @@ from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.sharding.messenger import Messenger, Sender
+from actorkit.remoting.events import Peer
+from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.history import PartsPublished, RunHistory, Situation
 from actorkit.workflow.parts import Part, Tail, decode_part
@@ -66,12 +67,12 @@ class Listening:
     """Listens, and tells those who listen."""
 
     def __init__(
-        self, region: Region, journal: Journal, messenger: Messenger, *, owner: Callable[[int], str | None]
+        self, region: Region, journal: Journal, remoting: Remoting, *, owner: Callable[[int], str | None]
     ) -> None:
         """``owner(shard)`` is the address of the other node that has the shard, if one is known."""
         self._region = region
         self._journal = journal
-        self._messenger = messenger
+        self._remoting = remoting
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self.source: ActiveRuns
@@ -79,8 +80,8 @@ class Listening:
         self._asked: dict[int, asyncio.Future[PartsTold]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], None]] = {}
         """The answers that wait for new parts, by stream."""
-        messenger.register(PartsAsked, self._is_asked)
-        messenger.register(PartsTold, self._is_told)
+        remoting.register(PartsAsked, self._is_asked)
+        remoting.register(PartsTold, self._is_told)
 
     async def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
         """Yields what the run has said from that offset on, and what it says, until it has ended."""
@@ -108,7 +109,7 @@ class Listening:
             return None
         future = self._asked[number] = self._loop.create_future()
         try:
-            if not self._messenger.send(owner, asked):
+            if not self._remoting.send(owner, asked):
                 return None
             async with asyncio.timeout(_WAIT_S + 1):
                 told: PartsTold = await future
@@ -118,19 +119,19 @@ class Listening:
         finally:
             del self._asked[number]
 
-    def _is_told(self, _: Sender, told: PartsTold) -> None:
+    def _is_told(self, _: Peer, told: PartsTold) -> None:
         future = self._asked.get(told.number)
         if future is not None and not future.done():
             future.set_result(told)
 
-    def _is_asked(self, peer: Sender, asked: PartsAsked) -> None:
+    def _is_asked(self, peer: Peer, asked: PartsAsked) -> None:
         if len(self._listeners) < _LISTENERS_MAX:
             self._region.begin_task(self._reply(peer.address, asked), "actorkit.parts")
 
     async def _reply(self, address: str, asked: PartsAsked) -> None:
         told = await self._answer(asked)
         if told is not None:
-            self._messenger.send(address, told)
+            self._remoting.send(address, told)
 
     def changed(self, stream: str) -> None:
         """A run has said something, or has ended, or is not under way here any more."""

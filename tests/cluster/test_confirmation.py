@@ -53,10 +53,10 @@ async def store() -> Store:
 
 @pytest.fixture
 async def cluster(store: Store) -> AsyncIterator[Cluster]:
-    messenger: Any = SimpleNamespace(address="", register=lambda *_: None, send=lambda *_, **__: False)
+    remoting: Any = SimpleNamespace(address="", register=lambda *_: None, send=lambda *_, **__: False)
     owner: Any = SimpleNamespace(confirmed=lambda: None, excluded=lambda: None)
     cluster = Cluster(
-        messenger,
+        remoting,
         store,
         node=NodeId("a", "1"),
         clock=LoopClock(),

@@ -96,8 +96,19 @@ async def test_one_append_that_no_journal_stores_harms_no_other(journal: SqliteJ
     assert [type(result) for result in results] == [Appended, Refused, Appended]
     wrong: Any = some_append(1)
     wrong = type(wrong)(**{**{name: getattr(wrong, name) for name in wrong.__struct_fields__}, "metadata": "text"})
-    assert await journal.append([wrong]) is not None
+    assert [type(result) for result in await journal.append([wrong, some_append(1)])] == [Refused, Appended]
     assert process_of(journal).get_returncode() is None
+
+
+async def test_a_batch_with_such_an_append_is_not_overtaken_by_the_next(journal: SqliteJournal) -> None:
+    class Name(str):
+        __slots__ = ()
+
+    named = some_append(0, stream=Name("pool/b"), shard=1)
+    first = journal.append([some_append(0), some_append(0, stream="pool/\ud800"), named])
+    second = journal.append([some_append(1)])
+    assert [type(result) for result in await first] == [Appended, Refused, Appended]
+    assert await second == [Appended(2)]
 
 
 async def test_when_it_is_killed_its_batches_are_in_doubt_and_the_thread_goes_on(journal: SqliteJournal) -> None:
@@ -118,7 +129,7 @@ async def test_while_another_process_holds_the_file_it_says_that_nothing_was_sto
     journal = await opened(file, busy_timeout_s=1.0)
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="no turn within"):
+        with pytest.raises(JournalUnavailable, match="no lock within"):
             await journal.append([some_append(0)])
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()

@@ -136,11 +136,11 @@ async def test_what_it_said_before_it_ended_counts(journal: SqliteJournal) -> No
     patched = patched_process(
         "import os\n"
         "from actorkit.journal import sqlite_process_main\n"
-        "serve = sqlite_process_main._AppendProcess.serve\n"
+        "serve = sqlite_process_main._AppendServer.serve\n"
         "def last(self, batch, answer):\n"
         "    serve(self, batch, answer)\n"
         "    os._exit(1)\n"
-        "sqlite_process_main._AppendProcess.serve = last\n"
+        "sqlite_process_main._AppendServer.serve = last\n"
     )
     await restart(journal, patched)
     assert await journal.append([some_append(0)]) == [Appended(1)]
@@ -235,7 +235,7 @@ async def test_its_time_limit_holds_although_it_was_started_by_a_thread_that_tak
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="no turn within"):
+        with pytest.raises(JournalUnavailable, match="no lock within"):
             await journal.append([some_append(0)])
     await journal.close()
 

@@ -275,7 +275,7 @@ async def test_waiting_for_a_turn_is_bounded(journal: SqliteJournal, file: Path)
     journal = await opened(file, busy_timeout_s=0.05)
     with open(f"{file}-lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="no turn within"):
+        with pytest.raises(JournalUnavailable, match="no lock within"):
             await journal.append([some_append(0)])
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()
@@ -656,7 +656,7 @@ def test_snapshots_that_one_loop_has_left_behind_do_not_hold_up_the_next(file: P
 
     async def left_behind() -> None:
         await journal.open(SHARDS)
-        await journal._snapshots_turn.acquire()
+        await journal._snapshots_lock.acquire()
         saving = asyncio.ensure_future(journal.save_snapshot(StoredSnapshot("pool/a", 1, 1, b""), keep=1))
         await asyncio.sleep(0)
         saving.cancel()
@@ -664,7 +664,7 @@ def test_snapshots_that_one_loop_has_left_behind_do_not_hold_up_the_next(file: P
 
     async def go_on() -> None:
         await journal.open(SHARDS)
-        journal._snapshots_turn.release()
+        journal._snapshots_lock.release()
         await asyncio.wait_for(journal.save_snapshot(StoredSnapshot("pool/a", 2, 1, b""), keep=1), 10)
         assert [snapshot.sequence for snapshot in await journal.load_snapshots("pool/a")] == [2]
         await journal.close()

@@ -16,7 +16,7 @@ from actorkit.journal.checks import INT64_MAX
 from actorkit.journal.protocols import Appended, Reminder, RunNote, Sending
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_due import FIND_DUE, READ_CALLS, Found, find_parameters, page_of
+from actorkit.journal.sqlite_due import FIND_DUE, READ_CALLS, DueRows, find_parameters, page_of
 from actorkit.journal.sqlite_events import starts_of
 from actorkit.journal.sqlite_runs import ACTIVE_RUNS, READ_RUNS
 from actorkit.testing.journal_spec import owing, some_append, take_shards
@@ -103,7 +103,7 @@ async def test_a_stream_that_lacks_its_first_events_is_not_taken_for_a_new_one(j
 
 
 def test_contents_that_are_not_of_their_lengths_are_corruption() -> None:
-    found = Found([(1, 0, 5)], {})
+    found = DueRows([(1, 0, 5)], {})
     right = ('[[0,0,"pool/a","r",0,5,0]]', "[[0,5]]", "3s", b"abc")
     assert page_of(found, right).items[0].calls == ((5, b"abc"),)
     for content in (b"ab", b"abcd", None):

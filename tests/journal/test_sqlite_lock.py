@@ -37,7 +37,7 @@ def test_a_signal_just_after_a_lock_was_given_leaves_nothing_locked(
     lock.open()
     with monkeypatch.context() as patched:
         patched.setattr(fcntl, "flock", rings)
-        with pytest.raises(Rung), lock.turn():
+        with pytest.raises(Rung), lock.held():
             raise AssertionError("the turn has begun")
     for name in ("lock", "lock-gate"):
         with open(tmp_path / name, "rb+") as other:
@@ -63,7 +63,7 @@ def test_a_forked_process_does_not_hold_the_lock_of_a_parent_that_has_died(tmp_p
         "from actorkit.journal.sqlite_lock import FileLock\n"
         "lock = FileLock(Path(sys.argv[1]), gate_max_s=5)\n"
         "lock.open()\n"
-        "with lock.turn():\n"
+        "with lock.held():\n"
         "    if os.fork() == 0:\n"
         "        print('forked', flush=True)\n"
         "        sys.stdin.read()\n"

@@ -14,14 +14,13 @@ from actorkit import ActorSystem, SystemSettings
 from actorkit.cluster.member import Member
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
-from actorkit.ids import NodeId
+from actorkit.ids import NodeId, Trace
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, AppendResult, EventPage, StoredSnapshot
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import NO_TRACE, Call
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.tracing import Trace
 from tests.actor.conftest import VirtualLoop
 
 __all__ = [

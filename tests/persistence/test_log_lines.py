@@ -13,7 +13,7 @@ import structlog
 
 from actorkit import PersistentActor, command, logs, published
 from actorkit.errors import HandlerFailed
-from actorkit.tracing import Trace
+from actorkit.ids import Trace
 from tests.persistence.actors import AccountState, Put
 from tests.persistence.kit import Nodes, sent, turns
 

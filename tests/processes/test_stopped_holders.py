@@ -34,7 +34,7 @@ lock.open()
 db = sqlite3.connect(file, isolation_level=None)
 if where == "next in line":
     print("ready", flush=True)
-with lock.turn():
+with lock.held():
     db.execute("BEGIN IMMEDIATE")
     db.execute("UPDATE meta SET value = value + 1 WHERE name = 'touched'")
     if where == "in a transaction":

@@ -21,10 +21,21 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Held, Presence
-from actorkit.sharding.handoff import AskNow, Drain, Evict, Handoffs, Offer, Phase, Release, Serve, Unwant, Want
+from actorkit.sharding.handoff import (
+    Acquire,
+    AskNow,
+    Drain,
+    Evict,
+    Handoffs,
+    Offer,
+    Release,
+    Serve,
+    ShardPhase,
+    StopAcquiring,
+)
 from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardReleased, ShardsOwned
-from actorkit.sharding.placement import PlacedMember, place
-from actorkit.sharding.routing import Deliver, Look, Routing, Send
+from actorkit.sharding.placement import place
+from actorkit.sharding.routing import Deliver, ReadOwners, Routing, SendCall
 from actorkit.sharding.settings import ShardingSettings
 
 __all__ = ["Call", "Model", "Node"]
@@ -354,7 +365,7 @@ class Node:
     def _route(self, effect: Any) -> None:
         now, model = self.model.now, self.model
         match effect:
-            case Send():
+            case SendCall():
                 call = effect.call
                 call.sendings += 1
                 if not call.query:
@@ -366,17 +377,17 @@ class Node:
             case Deliver():
                 call = effect.call
                 self._take(Item(call, call.attempt, "", 0, call.deadline_s))
-            case Look():
+            case ReadOwners():
                 self.membership.look(now)
             case _:
                 model.end(effect.call, "overloaded" if effect.call.attempt == 1 else "unknown")
 
     def _own(self, effect: Any) -> None:
         match effect:
-            case Want():
+            case Acquire():
                 self.wanted.add(effect.shard)
                 self._acquire_soon()
-            case Unwant():
+            case StopAcquiring():
                 self.wanted.discard(effect.shard)
             case AskNow():
                 self._acquire_soon()
@@ -427,7 +438,7 @@ class Node:
         call.order = self.orders
         self.model.at(call.deadline_s, self._expire, call)
         # As a region does it: what need not wait goes straight to its entity.
-        if call.shard in self._served and call.entity not in self.routing.lanes:
+        if call.shard in self._served and call.entity not in self.routing.pipelines:
             self._take(Item(call, 1, "", 0, call.deadline_s))
         else:
             self.routing.submit(self.model.now, call, call.shard)
@@ -456,7 +467,7 @@ class Node:
                 self._take_told(source, message.shards)
             case ShardReleased():
                 self.handoffs.offered(message.shard)
-            case Look():
+            case ReadOwners():
                 self.membership.look(now)
             case _:
                 raise AssertionError(message)
@@ -731,7 +742,7 @@ class Node:
         self._changed()
         if said.is_news:
             for peer in sorted(self._connected):
-                self.model.send(self.name, peer, Look())
+                self.model.send(self.name, peer, ReadOwners())
         for member in self.membership.members:
             if member.address != self.name:
                 self.model.connect(self.name, member.address)
@@ -755,7 +766,7 @@ class Node:
                 self._take_told(address, shards)
         self._told = owned
         up = {member.address for member in members if member.status is Status.UP} - self._resting
-        self.handoffs.placed(self.model.now, place(SHARDS, [PlacedMember(name) for name in up]))
+        self.handoffs.placed(self.model.now, place(SHARDS, up))
 
     def rest(self, number: int, names: frozenset[str]) -> None:
         """These nodes are to own nothing, as this one sees it. What is older than it knows of is no news."""
@@ -838,7 +849,11 @@ class Model:
         self.connect(source, target).send(source, target, message)
 
     def accepts(self, handoffs: Handoffs, shard: int, tenure: int) -> bool:
-        return handoffs.accepts(shard, tenure) if self._tenures else handoffs.phase(shard) is Phase.OWNED
+        return (
+            handoffs.accepts(shard, tenure)
+            if self._tenures
+            else handoffs.phases().get(shard, ShardPhase.ELSEWHERE) is ShardPhase.OWNED
+        )
 
     # --------------------------------------------------------------------------------------------------------- checks
 

@@ -10,18 +10,18 @@ import msgspec
 import pytest
 
 from actorkit.sharding.handoff import (
+    Acquire,
     AskNow,
     Drain,
-    Effect,
     Evict,
     Handoffs,
     Input,
     Offer,
-    Phase,
     Release,
     Serve,
-    Unwant,
-    Want,
+    ShardEffect,
+    ShardPhase,
+    StopAcquiring,
 )
 from actorkit.sharding.settings import ShardingSettings
 
@@ -42,7 +42,7 @@ class Bench:
             quiet=self.quiet.__contains__,
         )
 
-    def place(self, *owners: str) -> list[Effect]:
+    def place(self, *owners: str) -> list[ShardEffect]:
         self.handoffs.placed(self.now, owners)
         return self.handoffs.poll()
 
@@ -52,23 +52,23 @@ class Bench:
             self.handoffs.acquired(self.now, shard, 5)
         self.handoffs.poll()
 
-    def goes_quiet(self, shard: int) -> list[Effect]:
+    def goes_quiet(self, shard: int) -> list[ShardEffect]:
         self.quiet.add(shard)
         return self.later(0.005)
 
-    def later(self, by_s: float) -> list[Effect]:
+    def later(self, by_s: float) -> list[ShardEffect]:
         self.now += by_s
         self.handoffs.tick(self.now)
         return self.handoffs.poll()
 
-    def phase(self, shard: int) -> Phase:
-        return self.handoffs.phase(shard)
+    def phase(self, shard: int) -> ShardPhase:
+        return self.handoffs.phases().get(shard, ShardPhase.ELSEWHERE)
 
 
 def test_a_shard_goes_to_its_next_owner_step_by_step() -> None:
     bench = Bench()
     handoffs = bench.handoffs
-    assert bench.place("me", "x", "x", "x") == [Want(0)]
+    assert bench.place("me", "x", "x", "x") == [Acquire(0)]
     handoffs.acquired(0, 0, 5)
     assert handoffs.poll() == [Serve(0, 5)]
     assert handoffs.accepts(0, 5)
@@ -81,11 +81,11 @@ def test_a_shard_goes_to_its_next_owner_step_by_step() -> None:
     handoffs.released(bench.now, 0)
     assert handoffs.poll() == [Offer(0, "x")]
     assert handoffs.owned == 0
-    assert bench.phase(0) is Phase.RELEASED
+    assert bench.phase(0) is ShardPhase.RELEASED
     handoffs.told(bench.now, 0, 5)
-    assert bench.phase(0) is Phase.RELEASED, "that is our own tenure"
+    assert bench.phase(0) is ShardPhase.RELEASED, "that is our own tenure"
     handoffs.told(bench.now, 0, 6)
-    assert bench.phase(0) is Phase.ELSEWHERE
+    assert bench.phase(0) is ShardPhase.ELSEWHERE
 
 
 def test_a_shard_in_which_nothing_happens_goes_at_once() -> None:
@@ -136,7 +136,7 @@ def test_a_shard_that_is_to_stay_after_all_goes_on_under_a_new_tenure() -> None:
     assert bench.goes_quiet(0) == [Evict(0), Release(0)]
     assert bench.handoffs.wake_s is None
     bench.handoffs.released(bench.now, 0)
-    assert bench.handoffs.poll() == [Want(0)]
+    assert bench.handoffs.poll() == [Acquire(0)]
     bench.handoffs.acquired(bench.now, 0, 6)
     assert bench.handoffs.poll() == [Serve(0, 6)]
 
@@ -148,7 +148,7 @@ def test_a_shard_that_comes_back_while_it_is_given_up_is_acquired_again() -> Non
     bench.place("x", "me", "me", "me")
     assert bench.place("me", "me", "me", "me") == []
     bench.handoffs.released(bench.now, 0)
-    assert bench.handoffs.poll() == [Want(0)]
+    assert bench.handoffs.poll() == [Acquire(0)]
 
 
 def test_a_lease_that_is_lost_ends_a_hand_off_and_is_wanted_back_only_where_it_belongs() -> None:
@@ -156,10 +156,10 @@ def test_a_lease_that_is_lost_ends_a_hand_off_and_is_wanted_back_only_where_it_b
     bench.own_all()
     bench.place("x", "me", "me", "me")
     bench.handoffs.lost(bench.now, 0)
-    assert bench.handoffs.poll() == [Evict(0), Unwant(0)]
-    assert bench.phase(0) is Phase.ELSEWHERE
+    assert bench.handoffs.poll() == [Evict(0), StopAcquiring(0)]
+    assert bench.phase(0) is ShardPhase.ELSEWHERE
     bench.handoffs.lost(bench.now, 1)
-    assert bench.handoffs.poll() == [Evict(1), Want(1)]
+    assert bench.handoffs.poll() == [Evict(1), Acquire(1)]
 
 
 def test_a_tenure_lasts_while_only_the_own_epoch_is_raised_and_nobody_else_can_have_had_the_shard() -> None:
@@ -174,15 +174,15 @@ def test_a_tenure_lasts_while_only_the_own_epoch_is_raised_and_nobody_else_can_h
 def test_a_wanted_shard_that_belongs_elsewhere_is_not_wanted_any_more() -> None:
     bench = Bench()
     bench.place("me", "x", "x", "x")
-    assert bench.place("x", "x", "x", "x") == [Unwant(0)]
-    assert bench.phase(0) is Phase.ELSEWHERE
+    assert bench.place("x", "x", "x", "x") == [StopAcquiring(0)]
+    assert bench.phase(0) is ShardPhase.ELSEWHERE
 
 
 def test_a_shard_that_was_given_up_for_this_node_is_asked_for_at_once() -> None:
     bench = Bench()
     bench.handoffs.offered(0)
     assert bench.handoffs.poll() == [], "it is wanted once the placement says so"
-    assert bench.place("me", "x", "x", "x") == [Want(0)]
+    assert bench.place("me", "x", "x", "x") == [Acquire(0)]
     bench.handoffs.offered(0)
     assert bench.handoffs.poll() == [AskNow(0)]
     bench.handoffs.acquired(bench.now, 0, 6)
@@ -210,12 +210,12 @@ def test_a_shard_that_nobody_else_can_own_stays() -> None:
 
 
 IMPOSSIBLE = [
-    pair for pair in product(Phase, Input) if pair not in Handoffs.transitions and pair[1] is not Input.PLACED_HERE
+    pair for pair in product(ShardPhase, Input) if pair not in Handoffs.transitions and pair[1] is not Input.PLACED_HERE
 ]
 
 
 @pytest.mark.parametrize(("phase", "input"), IMPOSSIBLE)
-def test_what_cannot_happen_raises(phase: Phase, input: Input) -> None:
+def test_what_cannot_happen_raises(phase: ShardPhase, input: Input) -> None:
     handoffs = Bench().handoffs
     each = handoffs._shards[0]
     each.phase = phase
@@ -256,9 +256,9 @@ def test_whatever_happens_no_more_shards_move_than_may_and_the_phases_stay_true(
             handoffs.tick(bench.now)
         for effect in handoffs.poll():
             match effect:
-                case Want():
+                case Acquire():
                     wanted.add(effect.shard)
-                case Unwant():
+                case StopAcquiring():
                     wanted.discard(effect.shard)
                 case Release():
                     del held[effect.shard]
@@ -267,10 +267,10 @@ def test_whatever_happens_no_more_shards_move_than_may_and_the_phases_stay_true(
                     assert held[effect.shard] == effect.tenure
                 case _:
                     pass
-        phases = [handoffs.phase(each) for each in range(4)]
-        assert {each for each in range(4) if phases[each] is Phase.WANTED} == wanted
-        assert {each for each in range(4) if phases[each] is Phase.RELEASING} == releasing
-        owning = (Phase.OWNED, Phase.DRAINING)
+        phases = [handoffs.phases().get(each, ShardPhase.ELSEWHERE) for each in range(4)]
+        assert {each for each in range(4) if phases[each] is ShardPhase.WANTED} == wanted
+        assert {each for each in range(4) if phases[each] is ShardPhase.RELEASING} == releasing
+        owning = (ShardPhase.OWNED, ShardPhase.DRAINING)
         assert {each for each in range(4) if phases[each] in owning} == held.keys()
-        moving = (Phase.DRAINING, Phase.RELEASING, Phase.RELEASED)
+        moving = (ShardPhase.DRAINING, ShardPhase.RELEASING, ShardPhase.RELEASED)
         assert sum(phase in moving for phase in phases) <= SETTINGS.handoffs_max

@@ -57,12 +57,12 @@ class _Wire:
         self.sent: list[msgspec.Struct] = []
         self.region = _Region()
         region: Any = self.region
-        messenger: Any = self
+        remoting: Any = self
         self.incoming = Incoming(
             region,
             shards=SHARDS,
             accepts=lambda shard, tenure: admitting,
-            messenger=messenger,
+            remoting=remoting,
         )
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0) -> bool:

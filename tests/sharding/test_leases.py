@@ -193,7 +193,7 @@ async def test_whoever_has_the_shards_is_named_once_and_then_rarely(process: Pro
         await asyncio.sleep(100)
         assert len([line for line in lines if line["event"] == "leases.waiting"]) == 3
     await process.store.inner.depart("another one")
-    await eventually(lambda: not process.leases.wanted)
+    await eventually(lambda: not process.leases._wanted)
     assert process.leases.held_by == {}
 
 

@@ -22,6 +22,7 @@ from actorkit.errors import (
     Unavailable,
     UndecodableMessage,
 )
+from actorkit.ids import Trace
 from actorkit.sharding.messages import (
     MESSAGES,
     TEXT_MAX_CHARS,
@@ -33,7 +34,6 @@ from actorkit.sharding.messages import (
     ShardsOwned,
     failure_of,
 )
-from actorkit.tracing import Trace
 from actorkit.wire.codec import Codec
 
 

@@ -154,15 +154,15 @@ def test_the_store_is_asked_at_one_pace_while_a_shard_has_no_owner() -> None:
 class Unordered(Routing):
     """Calls go out as soon as the owner is known, whatever is still out elsewhere."""
 
-    def _may_follow(self, lane: Any, owner: str, tenure: int) -> bool:
+    def _may_follow(self, pipeline: Any, owner: str, tenure: int) -> bool:
         return True
 
-    def _go_on(self, lane: Any) -> None:
-        out, lane.out = lane.out, 0
-        super()._go_on(lane)
-        lane.out += out
-        if lane.out:
-            self.lanes[lane.pid] = lane
+    def _go_on(self, pipeline: Any) -> None:
+        out, pipeline.out = pipeline.out, 0
+        super()._go_on(pipeline)
+        pipeline.out += out
+        if pipeline.out:
+            self.pipelines[pipeline.pid] = pipeline
 
 
 class Forgetful(Routing):

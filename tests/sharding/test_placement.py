@@ -10,15 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.sharding.placement import LOAD_SLACK, PlacedMember, Placement, place, room
+from actorkit.sharding.placement import LOAD_SLACK, Placement, place
 
 NAMES = st.text(min_size=1, max_size=12)
-WEIGHTS = st.floats(0, 16, allow_subnormal=False)
-MEMBERS = st.dictionaries(NAMES, WEIGHTS, max_size=20).map(lambda them: [PlacedMember(*each) for each in them.items()])
+MEMBERS = st.lists(NAMES, unique=True, max_size=20)
 
 
-def some(count: int, rng: random.Random) -> list[PlacedMember]:
-    return [PlacedMember(f"node-{rng.getrandbits(40):x}") for _ in range(count)]
+def some(count: int, rng: random.Random) -> list[str]:
+    return [f"node-{rng.getrandbits(40):x}" for _ in range(count)]
 
 
 def moved(before: Placement, after: Placement) -> int:
@@ -27,36 +26,31 @@ def moved(before: Placement, after: Placement) -> int:
 
 @given(MEMBERS, st.integers(1, 300), st.randoms(use_true_random=False))
 def test_every_node_finds_the_same_owners_in_whatever_order_it_knows_the_members(
-    members: list[PlacedMember], shards: int, rng: random.Random
+    members: list[str], shards: int, rng: random.Random
 ) -> None:
     shuffled = rng.sample(members, len(members))
     assert place(shards, members) == place(shards, shuffled) == place(shards, shuffled + members)
 
 
 @given(MEMBERS, st.integers(1, 300))
-def test_every_shard_has_an_owner_and_nobody_more_than_there_is_room_for(
-    members: list[PlacedMember], shards: int
-) -> None:
+def test_every_shard_has_an_owner_and_nobody_more_than_there_is_room_for(members: list[str], shards: int) -> None:
     owners = place(shards, members)
-    weights = {member.name: member.weight for member in members if member.weight > 0}
     assert len(owners) == shards
-    if not weights:
+    if not members:
         assert set(owners) == {None}
         return
     for name in set(owners):
         assert name is not None
-        fair = shards * weights[name] / sum(weights.values())
-        assert owners.count(name) <= room(shards, weights[name], sum(weights.values()))
-        assert owners.count(name) <= (1 + LOAD_SLACK) * fair + 1
+        assert owners.count(name) < (1 + LOAD_SLACK) * shards / len(members) + 1
 
 
 def test_the_owners_are_the_same_for_ever() -> None:
     """Nodes of two versions of the program share one cluster during an upgrade."""
-    owners = place(12, [PlacedMember("a"), PlacedMember("b"), PlacedMember("c", 2.0)])
+    owners = place(12, ["a", "b", "c"])
     assert "".join(owner or "-" for owner in owners) == OWNERS_FOR_EVER
 
 
-OWNERS_FOR_EVER = "cacbabccaccb"
+OWNERS_FOR_EVER = "cacbabaaaccb"
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5, 7, 10, 20, 50, 100])
@@ -66,18 +60,12 @@ def test_few_shards_move_when_a_node_joins_or_leaves(count: int) -> None:
     for seed in range(40):
         members = some(count + 1, random.Random(seed))
         smaller, larger = place(256, members[:-1]), place(256, members)
-        must.append(larger.count(members[-1].name))
+        must.append(larger.count(members[-1]))
         others.append(moved(smaller, larger) - must[-1])
     print(f"{count} to {count + 1}: {statistics.mean(must):.1f} must move, {statistics.mean(others):.1f} others do")
     assert statistics.mean(must) <= 1.1 * 256 / (count + 1) + 1
     assert statistics.mean(others) <= 9
     assert max(others) <= 256 / 8
-
-
-def test_a_weightier_node_gets_more_and_one_without_weight_nothing() -> None:
-    owners = place(1_000, [PlacedMember("a"), PlacedMember("b", 3.0), PlacedMember("c", 0.0)])
-    assert owners.count("c") == 0
-    assert 600 <= owners.count("b") <= 1.1 * 750
 
 
 def test_a_node_that_is_started_again_gets_its_shards_back() -> None:

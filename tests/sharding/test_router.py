@@ -45,7 +45,7 @@ class Routing:
     def __init__(self) -> None:
         self.wake_s: float | None = None
         self.ticks = 0
-        self.lanes = ()
+        self.pipelines = ()
 
     def acquired(self, shard: int, tenure: int) -> None: ...
 
@@ -63,8 +63,8 @@ class Routing:
 async def test_it_wakes_when_it_is_due_whatever_the_loops_handles_know(wanted: list[float], due: float) -> None:
     routing, loop = Routing(), Loop()
     fake: Any = routing
-    messenger: Any = SimpleNamespace(send=lambda address, message: True)
-    router = Router(fake, messenger=messenger, deliver=lambda call: None, look=lambda: None, margin_s=0.0)
+    remoting: Any = SimpleNamespace(send=lambda address, message: True)
+    router = Router(fake, remoting=remoting, deliver=lambda call: None, look=lambda: None, margin_s=0.0)
     router._loop = loop  # type: ignore[assignment]
     for wake_s in wanted:
         routing.wake_s = wake_s

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import Overloaded, Unavailable
-from actorkit.sharding.routing import Deliver, Fail, Look, Routing, Send
+from actorkit.sharding.routing import Deliver, Fail, ReadOwners, Routing, SendCall
 from actorkit.sharding.settings import ShardingSettings
 
 SETTINGS = ShardingSettings()
@@ -83,12 +83,12 @@ class Bench:
         effect: Any
         for effect in self.routing.poll():
             match effect:
-                case Send():
+                case SendCall():
                     self.numbers[effect.call.name] = effect.number
                     seen.append(f"{effect.call.name}>{effect.node}{effect.tenure}" + "!" * (effect.call.attempt - 1))
                 case Deliver():
                     seen.append(effect.call.name + "!" * (effect.call.attempt - 1))
-                case Look():
+                case ReadOwners():
                     seen.append("?")
                 case Fail():
                     assert isinstance(effect.error, Overloaded | Unavailable)
@@ -242,7 +242,7 @@ def test_calls_are_delivered_where_the_shard_is_owned_here() -> None:
     assert bench.submit("a", "b") == []
     bench.routing.acquired(SHARD, 4)
     assert bench.seen() == ["a", "b"]
-    assert not bench.routing.lanes
+    assert not bench.routing.pipelines
     assert bench.submit("c") == ["c"]
     assert bench.routing.count == 0
 

@@ -13,7 +13,7 @@ import msgspec
 
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.past import read_past
+from actorkit.persistence.history import read_past
 from actorkit.testing.checkers.history import Violation, plain
 
 __all__ = ["Seen", "check_converged", "check_seen", "read_published"]
