@@ -58,7 +58,7 @@ class Clustering:
         tls: TlsContexts | None,
         transport: Transport | None,
     ) -> None:
-        """``store`` is open. Raises ``ConfigurationError``."""
+        """Wires the parts to a store that is open. Raises ``ConfigurationError``."""
         largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
         if settings.remoting.wire.message_max_bytes < largest:
             raise ConfigurationError(
@@ -90,7 +90,7 @@ class Clustering:
         self._read_model: ReadModel
 
     async def listen(self, *, owns: bool, labels: dict[str, str], fatal: Callable[[JournalFailed], None]) -> None:
-        """Raises ``OSError`` where the address cannot be had."""
+        """Listens for other nodes. Raises ``OSError`` where the address cannot be bound."""
         await self.remoting.start()
         self.cluster = Cluster(
             self.remoting,
@@ -122,7 +122,7 @@ class Clustering:
         self.cluster.start(self.sharding)
 
     async def leave(self) -> None:
-        """From now on others take over; returns when they have all, within bounds."""
+        """Hands all shards off, and waits for a limited time until others have them."""
         self.cluster.leave()
         await self.sharding.hand_over()
 

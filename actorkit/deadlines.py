@@ -26,7 +26,7 @@ class Expirable(Protocol):
     """Something that ends at its deadline unless it has left its bucket. Compared by identity."""
 
     def expire(self) -> None:
-        """The deadline has passed. Called once, from the loop. Must not raise."""
+        """Ends the item, whose deadline has passed. Called once, from the loop. Must not raise."""
         ...
 
 
@@ -70,7 +70,7 @@ class Deadlines:
         return [item for bucket in self._buckets.values() for item in bucket]
 
     def close(self) -> None:
-        """Stop sweeping; nothing expires any more."""
+        """Stops sweeping; nothing expires any more."""
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None

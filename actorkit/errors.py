@@ -329,7 +329,7 @@ class WireError(ActorkitError):
 
 
 class FrameError(WireError):
-    """These bytes are no frame, or one that is damaged, forged, repeated, out of order or too large.
+    """Bytes that are no frame, or one that is damaged, forged, repeated, out of order or too large.
 
     The connection that it came on is closed, since nothing that follows can be trusted.
     """

@@ -30,7 +30,7 @@ class LogWriter:
         atexit.register(self.drain)
 
     def _begin(self) -> None:
-        """Another process has neither the thread nor what waits for it."""
+        """Starts without a thread and without waiting lines, as a forked process must."""
         self._waiting: deque[str] = deque()
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
@@ -49,7 +49,7 @@ class LogWriter:
             self._changed.notify_all()
 
     def flush(self) -> None:
-        """Lines are written as soon as they can be."""
+        """Does nothing: lines are written as soon as they can be."""
 
     def drain(self, within_s: float = _AT_EXIT_S) -> None:
         """Waits until everything is written, but no longer than that: for a process that is about to end."""
@@ -72,7 +72,7 @@ class LogWriter:
                     self._lost += lost + 1
 
     def _write(self, text: str) -> None:
-        """Past the stream's own buffer, which would keep what cannot be written and fail again and again."""
+        """Writes past the stream's own buffer, which would keep what cannot be written and fail again and again."""
         data = text.encode(errors="backslashreplace")
         while data:
             data = data[os.write(self._stream.fileno(), data) :]

@@ -56,7 +56,7 @@ def add_context(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> M
 
 
 def configure(*, json: bool = False, level: int | str = logging.INFO, stream: TextIO | None = None) -> None:
-    """Set structlog up for the process: one JSON object a line, or columns for people.
+    """Sets structlog up for the process: one JSON object a line, or columns for people.
 
     ``level`` is a number of ``logging`` or its name; lines below it cost next to nothing. ``stream`` defaults to
     stderr. Nothing waits for whoever reads it: up to 10,000 lines wait for a thread that writes them, and what finds no
@@ -92,7 +92,7 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
 
 
 def _writer(stream: TextIO) -> TextIO:
-    """A stream that is only in memory is written at once."""
+    """Returns the writer for a stream. A stream that is only in memory is written at once."""
     try:
         stream.fileno()
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Whose loop it is: what belongs to one event loop is refused on others, and in other threads, before it does anything.
+"""Checks that an object is used only on the event loop that it belongs to, not on another or from another thread.
 
 Elsewhere it would half work: the thing is done, its answer never arrives, and whoever tries again does it twice.
 """

@@ -67,7 +67,7 @@ _GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS = 20_000, 50, 100
 
 
 def exit_process(error: JournalFailed) -> None:
-    """After a failed sync nothing that the process knows about the store counts any more: it ends at once, by itself.
+    """Ends the process at once: after a failed sync, nothing that it knows about the store can be trusted.
 
     Nothing is flushed or released on the way out, since that would be done with what may not be true.
     """
@@ -140,7 +140,7 @@ class ActorSystem:
         self._stage = _NOT_STARTED
         self._leaving = False
         self._has_served = False
-        """It has had its share of the shards."""
+        """True once this node has served its share of the shards."""
         self._open = AsyncExitStack()
         """The resources that are to be closed, in the opposite order of opening."""
         self._failed: JournalFailed | None = None
@@ -158,7 +158,7 @@ class ActorSystem:
         """The workflows that run here; for experts."""
         self._ends: Ends
         self.clustering: Clustering
-        """Its part in the cluster; for experts."""
+        """The node's part in the cluster; for experts."""
 
     # ----------------------------------------------------------------------------------------------------- life cycle
 
@@ -292,14 +292,14 @@ class ActorSystem:
         return self.clustering.sharding.router.owner(shard)
 
     def _served(self, shard: Shard) -> None:
-        """A shard is served here from now on: others may have left something in it."""
+        """Has courier, runner and inbox look for work that others have left in a shard that is now served here."""
         self.courier.served(shard)
         self.runner.served(shard)
         if self._inbox is not None:
             self._inbox.look()
 
     def _decided(self, append: Append, result: Appended) -> None:
-        """An append is stored that is not at its end with that."""
+        """Passes a stored append on: its messages and reminders to the courier, its run to the runner."""
         if append.sends or append.reminders:
             self.courier.decided(append, result)
         if append.run is not None:
@@ -315,7 +315,7 @@ class ActorSystem:
             opened.callback(self._inbox.close)
 
     async def _open_store(self, opened: AsyncExitStack) -> KnownForms:
-        """Opens it, and holds the classes of this program against the events in it."""
+        """Opens the store, and checks the classes of this program against the events in it."""
         await self.store.open(self._wanted_shards)
         opened.push_async_callback(self.store.close)
         forms, newer = await read_forms(self.store, declared_types(self._entities), owns=self._owns)
@@ -405,7 +405,7 @@ class ActorSystem:
 
     @property
     def read_model_age_s(self) -> float:
-        """For how long, at most, other nodes may have committed something that the read model does not show.
+        """The longest time for which other nodes may have committed something that the read model does not show.
 
         Infinite before it has been read; 0 while nobody else is there, since entities of this process publish what they
         commit.
@@ -508,7 +508,7 @@ class ActorSystem:
 
 @contextmanager
 def _listening(address: str, purpose: str) -> Generator[None]:
-    """Says of an error of the system's to what address it belongs."""
+    """Adds the address to an error of the operating system."""
     try:
         yield
     except OSError as error:

@@ -28,7 +28,7 @@ __all__ = [
 NUMBER_BITS: Final = 12
 """A message's number is ``position << 12 | index``."""
 LANE_MAX_CALLS: Final = 64
-"""So many messages of a lane travel together."""
+"""The most messages of a lane that travel together."""
 LANE_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
 """The most payload that ``read_starts`` gives."""
@@ -101,7 +101,7 @@ def runs_after(step: str | None, after: tuple[str, int, str] | None) -> tuple[st
 
 
 def shards_of_new(wanted: int | None) -> int:
-    """How many shards a new journal gets. Raises ``ConfigurationError``."""
+    """Returns the number of shards for a new journal. Raises ``ConfigurationError``."""
     if wanted is None:
         return SHARDS_DEFAULT
     if not 1 <= wanted <= _SHARDS_MAX:
@@ -110,7 +110,7 @@ def shards_of_new(wanted: int | None) -> int:
 
 
 def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, strict: bool) -> dict[int, str]:
-    """Why a journal never stores some appends of a batch, by their places in it. ``strict``: looks at everything."""
+    """Returns the reason for each append that can never be stored, by its index. ``strict``: checks everything."""
     refused: dict[int, str] = {}
     for n, append in enumerate(batch):
         size_bytes, why = len(append.metadata) + len(append.outcome or b""), None
@@ -171,7 +171,7 @@ def _owing_refusal(append: Append, payload_max_bytes: int) -> str | None:
 
 
 def _unstorable(append: Append) -> str | None:
-    """Why an engine cannot represent this append, or ``None`` if it can.
+    """Says why an engine cannot represent this append, or ``None`` if it can.
 
     Engines store text as UTF-8 and numbers in 64 bits. Violations are so rare that the hot path does not look for
     them: a backend asks for this when a batch turned out not to be representable, to find out which append it was.

@@ -33,7 +33,7 @@ _TABLES: Final[dict[str, Row]] = {
 }
 """All but the logs and what is made anew, each with a key before all that it has."""
 _NOBODY: Final = ""
-"""Is no member, and asks only who they are."""
+"""A name that is no member's, used only to ask who the members are."""
 _ANNOUNCES_WITHIN_S: Final = 3.0
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
@@ -84,7 +84,7 @@ async def copy_journal(
 
 
 async def _living_members(store: KeptStore) -> list[str]:
-    """Those that announce themselves. Who was killed may still be among the members, until others notice."""
+    """Returns the members that still announce themselves: one that was killed is listed until others notice."""
     before = {member.member: member.beats for member in await store.announce(_NOBODY, b"")}
     if before:
         await asyncio.sleep(_ANNOUNCES_WITHIN_S)

@@ -54,7 +54,7 @@ __all__ = ["MemoryJournal"]
 
 
 _Name: TypeAlias = tuple[str, str, bool]
-"""Of what is due: stream, reminder or target, whether it is a lane."""
+"""The key of what is due: stream, reminder or target, whether it is a lane."""
 
 
 class _StoredShard:
@@ -91,7 +91,7 @@ class _Stream:
     def __init__(self) -> None:
         self.events: list[Recorded] = []
         self.keyed: list[Recorded] = []
-        """By time, and in their order within one."""
+        """The records with a key, by time and then in the order of appending."""
         self.newest: dict[str, Recorded] = {}
 
 
@@ -115,12 +115,12 @@ class MemoryJournal:
         self._streams: dict[str, _Stream] = {}
         self._snapshots: dict[str, dict[int, StoredSnapshot]] = {}
         self._members: dict[str, Presence] = {}
-        """In the order in which they have joined."""
+        """The members, in the order in which they have joined."""
         self._joined = 0
         self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
-        """By stream and whether it is a lane, then by name."""
+        """Lanes and reminders, by stream and whether it is a lane, then by name."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
-        """With the sender's shard and the message's number."""
+        """Refused calls by id, each with the sender's shard and the message's number."""
         self._refused_last = 0
         self._runs: dict[str, RunEntry] = {}
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}

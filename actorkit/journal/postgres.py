@@ -86,7 +86,7 @@ _INBOX = "SELECT number, type, id, command, arguments::text FROM inbox WHERE num
 
 
 def _address_on_the_way_to(server: str | None) -> str:
-    """This machine's address by which it reaches the server; ``None``: that is on this machine."""
+    """Returns the address from which this machine reaches the server; a server of ``None`` is on this machine."""
     if server is None or ip_address(server).is_loopback:
         return _LOOPBACK
     family = socket.AF_INET6 if ":" in server else socket.AF_INET
@@ -480,7 +480,7 @@ class PostgresJournal:
 
 
 def _range_of(type: str) -> tuple[str, str]:
-    """All names of streams of this type are from the first on and before the second: "0" comes after "/"."""
+    """Returns the half-open range of the names of this type's streams: "0" comes after "/"."""
     return f"{type}/", f"{type}0"
 
 

@@ -38,7 +38,7 @@ __all__ = ["PostgresAppender"]
 _log = structlog.get_logger("actorkit.journal")
 
 _TRIES_MAX: Final = 64
-"""So often a batch is worked out again. Only another process that appends under the same epochs can use them all up."""
+"""The most tries for one batch. Only another process that appends under the same epochs can use them all up."""
 _LOOK = """
     SELECT NULL::bytea AS name, shard::bigint AS number, epoch, head FROM shard WHERE shard = ANY($1::integer[])
     UNION ALL

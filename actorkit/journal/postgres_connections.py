@@ -32,7 +32,7 @@ Connection: TypeAlias = Any
 
 _TIMELINE = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
 _OTHERS_S: Final = 0.25
-"""How long the other hosts have to answer once one has."""
+"""The time that the other hosts have to answer once one has."""
 _NEVER_ASYNCHRONOUS = """SELECT set_config('synchronous_commit', 'on', false)
     WHERE current_setting('synchronous_commit') = 'off'"""
 _MISTAKES = (
@@ -54,7 +54,7 @@ class Contradiction(Exception):
 
 
 class Connections:
-    """At most ``most`` connections, each for one statement at a time; who finds none free waits."""
+    """A pool of at most ``most`` connections, each for one statement at a time; callers wait for a free one."""
 
     def __init__(
         self, url: str, schema: str, settings: PostgresSettings, *, most: int, newest: Callable[[int], int]
@@ -68,12 +68,12 @@ class Connections:
         self._free = asyncio.Semaphore(most)
         self._idle: list[Connection] = []
         self._all: dict[Connection, int] = {}
-        """Each with the time line of its server."""
+        """All connections, each with the time line of its server."""
         self._waiting = 0
         self._closed = False
         self._notices: tuple[str, Callable[..., None]] | None = None
         self._alone: set[Connection] = set()
-        """Those that have committed without the standby that they should have waited for."""
+        """Connections that have committed without the standby that they should have waited for."""
 
     def on_notice(self, channel: str, call: Callable[[], None]) -> None:
         """Has each new connection listen to a channel of the server."""
@@ -84,7 +84,7 @@ class Connections:
         self._notices = channel, told
 
     async def close(self) -> None:
-        """Ends them all, those in use too."""
+        """Closes all connections, also those in use."""
         self._closed = True
         idle, self._idle = self._idle, []
         for connection in self._all.keys() - idle:

@@ -52,7 +52,7 @@ READ_LOGS: Final = f"""
     SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(first, last) CROSS JOIN LATERAL (
         {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
     ORDER BY found.log"""  # noqa: S608 - our own constants
-"""Without the limit it would seem to be most of the table."""
+"""Reads ranges of the logs. Without the ``LIMIT`` the planner would expect most of the table."""
 FIND_KEY: Final = f"SELECT * FROM ({_RECORD} WHERE {_KEYED} AND key = $3 OFFSET 0) AS found ORDER BY log DESC LIMIT 1"  # noqa: S608
 RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
 COUNT_KEYS: Final = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
@@ -95,7 +95,7 @@ FIND_DUE: Final = """
         FROM due WHERE due.shard = asked.shard AND (stream, name, lane) NOT IN (SELECT * FROM skipped)
         ORDER BY at_us LIMIT CASE WHEN first_us <= $2 THEN part.rows + 1 ELSE 1 END) AS found
     WHERE first_us IS NOT NULL"""
-"""Of each shard in $1 its part of a page of $3 rows, and one more, which says when the next is due."""
+"""Finds for each shard in $1 its part of a page of $3 rows, and one more, which says when the next is due."""
 
 READ_CALLS: Final = f"""
     SELECT n, number, call FROM (
@@ -132,7 +132,7 @@ ACTIVE_RUNS: Final = """
 _NEXT_RUN = """SELECT * FROM run WHERE type = $1 AND phase = $2 AND (step, begun_us, stream) > ({place})
     ORDER BY step, begun_us, stream LIMIT 1"""
 _ITS_PLACE = f"found.step, CASE WHEN found.begun_us <= $4 THEN found.begun_us ELSE {INT64_MAX} END, found.stream"
-"""Behind all of its step where it has begun too late."""
+"""The position from which the next run is looked for: behind its whole step where a run has begun too late."""
 READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
         ({_NEXT_RUN.format(place="$5, $6, $7")})

@@ -78,6 +78,6 @@ ADD: Final = {
         FROM unnest($1::bytea[], $2::bigint[]) AS each(name, value)
         ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
 }
-"""Each takes the columns of its rows."""
+"""The statement that adds rows to each table; it takes them column by column."""
 
 CLEAR: Final = "TRUNCATE message, due, run, refused, form, release"

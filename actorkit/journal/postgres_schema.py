@@ -336,4 +336,4 @@ END $$;
 """All functions, as this version has them; made anew after each step."""
 
 NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))
-"""Of all tables and functions."""
+"""The names of all tables and functions."""

@@ -150,7 +150,7 @@ class RunNote(NamedTuple):
     before."""
 
     phase: str
-    """At most 256 characters, like ``step``."""
+    """The run's phase: at most 256 characters, like ``step``."""
     active: bool
     """True: whoever serves the shard has to go on with it. False: it waits to be woken, or has ended."""
     step: str = ""
@@ -158,7 +158,7 @@ class RunNote(NamedTuple):
     tries: int = 0
     """The number of times that the step was tried in vain."""
     why: str = ""
-    """For people: why it does not go on, in at most 4,096 characters."""
+    """The reason why the run does not go on, for people; at most 4,096 characters."""
 
 
 class EventForm(NamedTuple):
@@ -188,7 +188,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     shard: int
     epoch: int
-    """From 1: an append under epoch 0 is always fenced, also in a shard that was never acquired."""
+    """The shard's epoch, from 1: an append under epoch 0 is always fenced, also in a shard that was never acquired."""
     stream: str
     expected: int
     """The stream's sequence before this append; 0 for a stream without events. ``ANY``: it is not checked."""
@@ -212,7 +212,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     lanes: tuple[Lane, ...] = ()
     """The next tries of lanes, as the lanes are after all the rest of this append."""
     forms: tuple[EventForm, ...] = ()
-    """Those of its events that may not be stored yet. One that is there already stays as it is."""
+    """The forms of its events that may not be stored yet. One that is there already stays as it is."""
     run: RunNote | None = None
     """The stream's row in the table of runs from now on; ``None``: what it said before, if anything."""
 
@@ -223,7 +223,7 @@ class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     position: int
     first_in_lanes: bool = False
-    """It has sent messages, and each is the first of its lane: they can be delivered without being read again."""
+    """True if each of its messages is the first of its lane, so that they can be delivered without being read."""
 
 
 class Fenced(msgspec.Struct, frozen=True, gc=False):
@@ -305,7 +305,8 @@ class StreamStart(msgspec.Struct, frozen=True, gc=False):
     """The answer of ``read_starts`` for one stream."""
 
     events: EventPage | None
-    """Its first events. ``None``: recover it by itself, since it has a snapshot, or the answer had no room for it."""
+    """The stream's first events. ``None``: recover it by itself, since it has a snapshot, or the answer had no room for
+    it."""
     keyed: bool
     """True if it has any record with a key."""
 
@@ -331,22 +332,22 @@ class DuePage(msgspec.Struct, frozen=True, gc=False):
 
     items: list[Due]
     next_us: dict[int, int]
-    """For each asked shard that has anything left, neither returned nor skipped: when the first of that is due. Where
-    that is not after ``until_us``, there is more to read at once."""
+    """The earliest due time of what was neither returned nor skipped, for each asked shard that has any. Where that is
+    not after ``until_us``, there is more to read at once."""
 
 
 class RefusedCall(msgspec.Struct, frozen=True, gc=False):
     """A message or reminder that its receiver has refused, kept for people to look at."""
 
     id: int
-    """Grows."""
+    """A number that grows with each refused call."""
     sender: str
     target: str
-    """Of a reminder the same as ``sender``."""
+    """The receiving stream; for a reminder the same as ``sender``."""
     call: bytes
     refusal: bytes
     time_us: int
-    """That of the append that refused it."""
+    """The time of the append that refused it."""
 
 
 class Journal(Protocol):
@@ -371,7 +372,8 @@ class Journal(Protocol):
 
     @property
     def local_host(self) -> str:
-        """This machine's address on the way to the store, by which other members reach it. Known once it is open."""
+        """The address of this machine on the way to the store, by which other members reach it. Known once it is
+        open."""
         ...
 
     @property
@@ -535,7 +537,7 @@ class Presence(msgspec.Struct, frozen=True, gc=False):
     number: int
     """Grows in the order in which members have joined."""
     beats: int
-    """How often it has announced itself."""
+    """The number of times that it has announced itself."""
     record: bytes
     """The member's description of itself; opaque to the store."""
 
@@ -566,7 +568,7 @@ class ShardStatus(msgspec.Struct, frozen=True, gc=False):
 
 
 class MemberStore(Protocol):
-    """Who has the store open, and who of them may write which shard.
+    """The members that have the store open, and which of them may write which shard.
 
     The store has no clock: a member is gone when others say that they have seen it stand still for as long as a lease
     lasts, by their own clocks (as clients of DynamoDB's lock client and of Kubernetes' leases do). The shards of a
@@ -647,7 +649,7 @@ class RunStore(Protocol):
         ...
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
-        """How many runs there are, by type and phase. Counts them all: under a second for a million."""
+        """Counts the runs by type and phase. Reads them all: under a second for a million."""
         ...
 
 
@@ -674,7 +676,7 @@ class FormStore(Protocol):
 
 
 class Store(Journal, SnapshotStore, MemberStore, RunStore, FormStore, Protocol):
-    """All of it in one place, as every backend here is."""
+    """Journal, snapshots, members, runs and forms in one store, as every backend here has them."""
 
 
 Row: TypeAlias = tuple[Any, ...]

@@ -15,67 +15,73 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     batch_max_bytes: int = 8 << 20
     """The most content in one commit; a single larger append still goes, alone."""
     queue_max_appends: int = 65_536
-    """How many appends may wait for the next commits; beyond that, ``Overloaded``. About 1 s of work at full speed."""
+    """The most appends that wait for the next commits; beyond that, ``Overloaded``. About 1 s of work at full speed."""
     queue_max_bytes: int = 64 << 20
-    """How much content may wait; this bounds the writer's memory."""
+    """The most content that may wait; this bounds the writer's memory."""
     append_timeout_s: float = 10.0
-    """How long a commit may take until its appends count as uncertain. Longer than the store's own time limits."""
+    """The time that a commit may take until its appends count as uncertain. Longer than the store's own time limits."""
     overdue_max_batches: int = 4
-    """How many batches may be without an answer after their timeout; beyond that, nothing more is sent to the store."""
+    """The most batches that may be without an answer after their timeout; beyond that, nothing more is sent to the
+    store."""
     close_timeout_s: float = 5.0
-    """How long closing waits for what is queued; then the rest is given up."""
+    """The time that closing waits for what is queued; then the rest is given up."""
 
 
 class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A journal in one SQLite file."""
 
     busy_timeout_s: float = 5.0
-    """How long one call waits for other processes: first for the lock beside the file, then for SQLite's own lock."""
+    """The time that one call waits for other processes: first for the lock beside the file, then for SQLite's own
+    lock."""
     gate_max_s: float = 0.25
-    """How long a process waits for the one that is next in line before it goes around it, which may have been stopped.
-    Shorter: less delay by that, for less fairness where writes last long. Well below ``ClusterSettings.lease_s``."""
+    """The time that a process waits for the one that is next in line before it goes around it, which may have been
+    stopped. Shorter: less delay by that, for less fairness where writes last long. Well below
+    ``ClusterSettings.lease_s``."""
     payload_max_bytes: int = 1 << 20
     """The largest payload, metadata or outcome of one record. Large records hold up everything behind them."""
     jobs_max: int = 1024
-    """How many writes may wait for the writer's thread; beyond that, ``JournalUnavailable``."""
+    """The most writes that wait for the writer's thread; beyond that, ``JournalUnavailable``."""
     reads_max: int = 10_000
-    """How many reads may be under way or waiting; beyond that, ``JournalUnavailable``."""
+    """The most reads that are under way or waiting; beyond that, ``JournalUnavailable``."""
     replay_max_bytes: int = 4 << 20
     """The most payload that a replay reads at once; a single larger one still is, alone. It holds three such pages."""
     streams_cached_max: int = 100_000
-    """How many streams' numbers the writer remembers, at about 250 bytes each; others cost one look-up per batch."""
+    """The most streams whose numbers the writer remembers, at about 250 bytes each; others cost one look-up per
+    batch."""
     checkpoint_pages: int = 16_000
-    """After about how many pages (4 KiB) in the log file its content moves to the database. Fewer: the same pages are
-    written more often (4,000 cost a tenth of the throughput); more: a larger file, a longer start after a crash."""
+    """The size of the log file, roughly, in pages of 4 KiB, at which its content moves to the database. Fewer: the same
+    pages are written more often (4,000 cost a tenth of the throughput); more: a larger file, a longer start after a
+    crash."""
     wal_max_bytes: int = 256 << 20
     """Beyond this size the log file is cut, for which readers are waited for. Twice ``checkpoint_pages`` or more."""
     truncate_timeout_s: float = 0.2
-    """How long cutting the log file waits for readers while appends wait; then it is tried again later."""
+    """The time that cutting the log file waits for readers while appends wait; then it is tried again later."""
     cache_max_kib: int = 64 << 10
     """The writer's page cache."""
     process_after_appends: int | None = 1_000
-    """After so many appends in commits of 16 or more, a process of its own stores them, which makes about twice as many
-    a second and costs about 30 MiB. 0: from the start; ``None``: never (as where no process can be started)."""
+    """The number of appends, in commits of 16 or more, after which a separate process stores appends. That makes about
+    twice as many a second and costs about 30 MiB. 0: from the start; ``None``: never (as where no process can be
+    started)."""
 
 
 class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A journal in PostgreSQL. A process has a connection for appends, up to two as a member, a few for the rest."""
 
     connections_max: int = 4
-    """How many connections reads and snapshots share. More: more reads at once, for 5 to 10 MiB each there."""
+    """The most connections that reads and snapshots share. More: more reads at once, for 5 to 10 MiB each there."""
     connect_timeout_s: float = 3.0
-    """How long connecting may take."""
+    """The time limit for connecting."""
     answer_timeout_s: float = 8.0
-    """How long a statement may take until its connection is given up, and waiting for a connection. Less than
+    """The time limit for getting a connection, and for a statement, whose connection is then given up. Less than
     ``WriterSettings.append_timeout_s``, so that the connection is a new one when the writer goes on."""
     lock_timeout_s: float = 4.0
-    """How long the server waits for a lock, as of a shard whose last append waits for a standby. Less than
-    ``answer_timeout_s``: then it is known that nothing was stored."""
+    """The time that the server waits for a lock, such as that of a shard whose last append waits for a standby. Less
+    than ``answer_timeout_s``: then it is known that nothing was stored."""
     waiting_max: int = 10_000
-    """How many statements may wait for a connection; beyond that, ``JournalUnavailable``."""
+    """The most statements that wait for a connection; beyond that, ``JournalUnavailable``."""
     payload_max_bytes: int = 1 << 20
     """The largest payload, metadata or outcome of one record. Large records hold up everything behind them."""
     replay_max_bytes: int = 4 << 20
     """The most payload that a replay reads at once; a single larger one still is, alone."""
     streams_cached_max: int = 100_000
-    """How many streams' numbers are remembered, at about 250 bytes each; others cost one look-up per batch."""
+    """The most streams whose numbers are remembered, at about 250 bytes each; others cost one look-up per batch."""

@@ -176,7 +176,7 @@ class SqliteJournal:
             raise read_error(error, str(self._file)) from error
 
     async def close(self) -> None:
-        """The reader goes first: the last connection to close makes a checkpoint, which is the writer's to make."""
+        """Closes the connections, the writer's last: the last one to close makes a checkpoint."""
         reader, self._reader = self._reader, None
         writer, self._writer = self._writer, None
         try:

@@ -63,7 +63,7 @@ class SqliteAppender:
         self._fresh: set[int] = set()
         """The shards that were read since somebody else last wrote to the file."""
         self.pages = 0
-        """About how many pages the last batch has written, rather too many."""
+        """A generous estimate of the pages that the last batch has written."""
 
     def forget(self) -> None:
         """Drops all that is remembered: a transaction has not committed."""
@@ -214,7 +214,8 @@ class SqliteAppender:
 
 
 def _pages(rows: list[Any]) -> int:
-    """Leaves of the indexes by stream and by key, and the records themselves. Column by column, since that is quick."""
+    """Estimates the pages written: leaves of the indexes by stream and by key, and the records themselves. Column by
+    column, since that is quick."""
     records = len(rows) // _RECORD_COLUMNS
     streams, payloads, metadata, keys, outcomes = (rows[n::_RECORD_COLUMNS] for n in (1, 5, 8, 9, 10))
     size_bytes = sum(map(len, payloads)) + sum(map(len, metadata)) + sum(len(outcome or b"") for outcome in outcomes)

@@ -59,7 +59,8 @@ class WriterConnection:
         _log.critical("journal.writer_failed", file=self._file, error=repr(error), exc_info=error)
 
     def failed_elsewhere(self, error: AppendUncertain | JournalFailed) -> None:
-        """A commit of another connection of this process has failed: what that says of the file holds here as well."""
+        """Notes a failed commit of another connection of this process: what that says of the file holds here as
+        well."""
         self.unsettled = True
         if isinstance(error, JournalFailed):
             self.failed = error
@@ -87,7 +88,7 @@ class WriterConnection:
         return found
 
     def close(self) -> None:
-        """Under the lock: the last connection to close makes a checkpoint of its own."""
+        """Closes the connection. The caller holds the lock, since the last one to close makes a checkpoint."""
         db, self._db = self._db, None
         if db is None:
             return
@@ -164,7 +165,7 @@ class WriterConnection:
         return error
 
     def checkpoint(self) -> None:
-        """Checkpoints if it is time to; called after a transaction was answered, under the same lock."""
+        """Checkpoints if it is time to; called after a transaction was answered, before the lock is released."""
         db, weigh = self._db, self._weigh
         if db is None or weigh is None or self.failed is not None:
             return

@@ -37,8 +37,8 @@ FIND_DUE = f"""
             SELECT at_us FROM owed WHERE lane = asked.lane AND shard = asked.shard AND at_us > ?2 AND {_NOT_SKIPPED}
             ORDER BY at_us LIMIT 1)))
         FROM asked WHERE first_us IS NOT NULL)"""  # noqa: S608 - our own constants
-"""Of the shards ?1 what is due at ?2, without ?4: the lanes and the reminders of each get an equal part of ?3 rows, and
-one more to show that there is one; then the time of the next row of each after ?2."""
+"""Finds what is due at ?2 in the shards ?1, except ?4: the lanes and the reminders of each get an equal part of ?3
+rows, and one more to show that there is one; then the time of the next row of each after ?2."""
 
 READ_CALLS = f"""
     WITH item(n, shard, lane, stream, name, at_us, tries) AS MATERIALIZED (
@@ -77,7 +77,7 @@ READ_UNSETTLED = """
         WHERE wanted.name IS NULL
         UNION ALL SELECT n FROM wanted CROSS JOIN owed
             ON lane = 0 AND stream = sender AND owed.name = wanted.name AND owed.number = wanted.number)"""
-"""A settlement does not name the receiver: so the message is looked for in each lane of its sender."""
+"""Finds the settlements whose rows are still there. They name no receiver, so each lane of the sender is searched."""
 
 _rows = msgspec.json.Decoder(list[tuple[int, int, int, int]]).decode
 _times = msgspec.json.Decoder(list[tuple[int, int | None]]).decode

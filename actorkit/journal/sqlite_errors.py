@@ -43,7 +43,7 @@ def is_fatal(error: BaseException) -> bool:
 
 
 def no_lock(file: str, within_s: float) -> str:
-    """Returns the text of the error where another process has had the lock for so long."""
+    """Returns the text of the error for a lock that another process has held for too long."""
     return (
         f"{file}: no lock within {within_s:g} s, nothing was stored; retry. Another process has the lock beside the "
         "file and keeps it: if it is stopped, let it go on or kill it"

@@ -55,9 +55,9 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     results: list[Appended | tuple[int, int | str]] = []
-    """For each append; of one that is not stored the kind of its result, and what that says."""
+    """The result of each append; for one that is not stored, the kind of result and its detail."""
     error: tuple[str, str] | None = None
-    """The batch as a whole has failed."""
+    """The error, if the batch as a whole has failed."""
 
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
@@ -70,7 +70,7 @@ _decoder = msgspec.msgpack.Decoder(list[Append | str])
 
 
 def frame(value: object) -> bytes:
-    """Raises ``UnicodeEncodeError`` or ``OverflowError`` for what MessagePack cannot hold."""
+    """Encodes one frame. Raises ``UnicodeEncodeError`` or ``OverflowError`` for what MessagePack cannot hold."""
     content = msgspec.msgpack.encode(value)
     return struct.pack(">I", len(content)) + content
 

@@ -53,7 +53,7 @@ def close_file(file: int) -> None:
 
 
 def _close_inherited() -> None:
-    """A fork shares its parent's locks: after the parent's death it would hold them for as long as it lives."""
+    """Closes the lock files in a forked child, which would otherwise hold the locks after its parent's death."""
     for descriptor in _descriptors:
         with suppress(OSError):
             os.close(descriptor)
@@ -124,7 +124,7 @@ class _Gate:
         return None
 
     def leave(self, place: _Ticket) -> None:
-        """May be called again, also where a signal's handler has raised in the middle of it."""
+        """Gives a place back. May be called again, also where a signal's handler has raised in the middle of it."""
         if place.file >= 0:
             _let_go(place.file)
             file, place.file = place.file, -1
@@ -159,7 +159,7 @@ class FileLock:
         self._gate_max_s = gate_max_s
 
     def open(self) -> None:
-        """Raises ``OSError`` where the lock's files cannot be created."""
+        """Opens the lock's files. Raises ``OSError`` where they cannot be created."""
         if fcntl is not None and self._files is None:
             lock = open_file(self._paths[0])
             try:

@@ -5,7 +5,7 @@ beside the database for as long as it is a member. If that lock is free, its pro
 its shards are free at once. A process that is stopped still has its lock, and others' clocks decide, as they do where
 the file is missing: that says nothing, since the database may have been copied, or mounted alone.
 
-Files are created and looked at in the lock of those who write, so nobody finds one before it is locked.
+Files are created and looked at only under the writers' lock, so nobody finds one before it is locked.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class SqliteMembers:
         self._remove(member)
 
     def close(self) -> None:
-        """Lets go of all files. Who has not departed is gone when others have seen it stand still."""
+        """Closes all files. A member that has not departed is gone once others have seen it stand still."""
         for member in list(self._held):
             self._remove(member)
 

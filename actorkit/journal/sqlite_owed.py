@@ -51,7 +51,7 @@ class _LaneChanges(msgspec.Struct, gc=False):
     """A lane or a reminder in the middle of a batch."""
 
     messages: dict[int, int | bytes]
-    """By number, as far as the batch concerns them: their rows, or the calls of those that are not stored yet."""
+    """The messages that the batch concerns, by number: the row of each, or its call if it is not stored yet."""
     shard: int
     at_us: int
     tries: int

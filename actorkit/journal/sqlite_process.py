@@ -1,9 +1,9 @@
 """A process of its own for the appends of one journal, for when there are many.
 
-Threads of one Python process share the interpreter: a thread that stores thousands of rows a second and the
-event loop hold each other up, although SQLite itself runs beside it. So once appends come in large batches they are
-handed to another process, which does with them exactly what the writer's thread would do. It locks the file
-like any other process; leases and snapshots stay with the thread.
+Threads of one Python process share the interpreter: a thread that stores thousands of rows a second and the event loop
+hold each other up, although SQLite itself runs beside it. So once appends come in large batches they are handed to
+another process, which does with them exactly what the writer's thread would do. It locks the file like any other
+process; leases and snapshots stay with the thread.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ _SILENT_MAX_S = 5.0
 """The time that a batch may take beyond the waits for other processes, each of which has the busy timeout as its
 limit."""
 _MAIN = "import sys; sys.path[:] = sys.argv[2:]; from actorkit.journal.sqlite_process_main import main; main()"
-"""It imports from where the process that it serves does, and from nowhere else (as ``-m`` would, from the current
-directory)."""
+"""The program of the append process. It imports only from its parent's search path; ``-m`` would add the current
+directory."""
 _SENT_AT_ONCE_BYTES = 1 << 20
 _answers = msgspec.msgpack.Decoder(Receipt)
 _log = structlog.get_logger("actorkit.journal")
@@ -83,9 +83,9 @@ class AppendProcess(asyncio.SubprocessProtocol):
         """Callers that wait for the answers to what was sent, in order."""
         self._exited = asyncio.Event()
         self._silenced = asyncio.Event()
-        """Its output has ended."""
+        """Set when the process's output has ended."""
         self.gone = False
-        """It answers no more: another one would have to be started."""
+        """True once the process answers no more: another one would have to be started."""
 
     async def start(self) -> None:
         """Returns once the process has opened the file.
@@ -225,7 +225,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
             waiting(answer)
 
     def _misunderstood(self, what: str) -> None:
-        """Gives the process up: whatever it says, and does, nobody knows it any more."""
+        """Gives up a process whose answers cannot be understood."""
         self._received.clear()
         self._end(None)
         self._kill(f"it sends {what}")
@@ -246,7 +246,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._exited.set()
 
     def _end(self, error: Exception | None) -> None:
-        """Nothing more is believed: what is unanswered is in doubt."""
+        """Marks the process as gone, and ends all unanswered batches with ``AppendUncertain``."""
         self.gone = True
         unanswered = list(self._waiting)
         self._waiting.clear()

@@ -128,16 +128,16 @@ class _AppendServer:
         return receipt_of(results)
 
     def crashed(self, error: Exception) -> None:
-        """Something has happened that nobody foresaw: nothing more is written."""
+        """Ends all writing after an unexpected error."""
         self._connection.crashed(error)
 
     @property
     def failure(self) -> Receipt | None:
-        """Why nothing more is written, once that is so."""
+        """The receipt for the failure that has ended all writing, if there was one."""
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
     def close(self) -> None:
-        """Under the lock: the last connection to close makes a checkpoint."""
+        """Closes the connection while holding the lock, since the last one to close makes a checkpoint."""
         try:
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))

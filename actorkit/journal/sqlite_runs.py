@@ -36,7 +36,8 @@ ACTIVE_RUNS: Final = """
 _AFTER = """SELECT stream FROM run WHERE type = ?1 AND phase = ?2 AND (step, begun_us, stream) > ({place})
     ORDER BY step, begun_us, stream LIMIT 1"""
 _ITS_PLACE = f"+found.step, CASE WHEN found.begun_us <= ?4 THEN found.begun_us ELSE {INT64_MAX} END, +found.stream"
-"""Behind all of its step where it has begun too late. With a plus, since SQLite uses an index for values only."""
+"""The position from which the next run is looked for: behind its whole step where a run has begun too late. With a
+plus, since SQLite uses an index for values only."""
 READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
         SELECT * FROM run WHERE stream = ({_AFTER.format(place="?5, ?6, ?7")})

@@ -44,7 +44,7 @@ POSITION_MASK = (1 << POSITION_BITS) - 1
 _STATEMENTS_CACHED = 512
 _SECRET_BYTES = 32
 KEYS_AT_ONCE = 512
-"""So many keys are looked up in one statement."""
+"""The most keys that are looked up in one statement."""
 
 _TABLES = (
     "CREATE TABLE meta(name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
@@ -169,7 +169,7 @@ def _create(db: sqlite3.Connection, shards: int) -> None:
 
 
 def touch(db: sqlite3.Connection) -> None:
-    """A small write, so that the commit around it goes to disk."""
+    """Makes a small write, so that the commit around it goes to disk."""
     db.execute("UPDATE meta SET value = value + 1 WHERE name = 'touched'")
 
 

@@ -34,7 +34,7 @@ def save_snapshots(db: sqlite3.Connection, snapshots: Sequence[tuple[StoredSnaps
 
 
 def delete_snapshots(db: sqlite3.Connection, name: str, limit: int) -> int:
-    """The streams of a type are those from ``type/`` on that sort before ``type0``, the next character."""
+    """Deletes snapshots. The streams of a type sort from ``type/`` to before ``type0``: "0" follows "/"."""
     first, end = (name, f"{name}\0") if "/" in name else (f"{name}/", f"{name}0") if name else ("", "\U0010ffff")
     return db.execute(
         """DELETE FROM snapshot WHERE rowid IN
@@ -44,7 +44,7 @@ def delete_snapshots(db: sqlite3.Connection, name: str, limit: int) -> int:
 
 
 def retry_refused(db: sqlite3.Connection, id: int) -> bool:
-    """Puts it back into its lane. A reminder has no number there: it gets one that no message has."""
+    """Puts a refused call back into its lane. A reminder has no number there: it gets one that no message has."""
     refused = db.execute("SELECT sender, target, time_us FROM refused WHERE id = ?", (id,)).fetchone()
     if refused is None:
         return False

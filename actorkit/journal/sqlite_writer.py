@@ -2,7 +2,7 @@
 
 Everything that changes the file runs here, one job at a time: a job waits for the lock (``sqlite_lock``), and
 whoever asked for it may give up until then, so that no call waits for ever although the thread may. Results go back to
-the loop before the log file is checkpointed, under the same lock.
+the loop before the log file is checkpointed; the lock is held until that is done.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class _Job(msgspec.Struct):
         return not self.future.cancelled() and self.claimed.acquire(blocking=False)
 
     def deliver(self, result: object, error: BaseException | None) -> None:
-        """Called by the thread; the loop may be gone by then."""
+        """Passes the result from the thread to the loop, unless that is gone."""
         try:
             self.future.get_loop().call_soon_threadsafe(self._settle, result, error)
         except RuntimeError:
@@ -93,7 +93,7 @@ class SqliteWriter:
         return self._submit(lambda: self.connection.transaction(body, pages))
 
     async def close(self) -> None:
-        """Checkpoints and closes, under the lock; gives up after the busy timeout."""
+        """Takes the lock, checkpoints and closes; gives up after the busy timeout."""
         try:
             if self.connection.is_open:
                 await self._submit(self._close)

@@ -18,7 +18,7 @@ __all__ = ["Survey", "TypeSurvey", "survey"]
 
 _PAGE: Final = 2_000
 _FAULTS_MAX: Final = 1_000
-"""So many are told; a journal that is damaged all over has one for each record."""
+"""The most faults that are reported; a journal that is damaged all over has one for each record."""
 
 
 class TypeSurvey(msgspec.Struct):
@@ -49,7 +49,8 @@ class _SurveyedStream:
 
 
 async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Survey:
-    """``progress`` hears what is done, how much of it, and of how much. Raises what reading the journal raises."""
+    """Surveys a journal. ``progress`` is told the task, the amount done and the total. Raises what reading the journal
+    raises."""
     found = Survey()
     shards = await store.status()
     total = sum(shard.head for shard in shards)

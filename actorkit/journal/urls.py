@@ -1,4 +1,4 @@
-"""From a URL to a journal.
+"""Journal URLs, and the journals that they name.
 
 ::
 

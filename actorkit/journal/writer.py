@@ -35,7 +35,7 @@ Settled: TypeAlias = Callable[[AppendResult | JournalError], None]
 """Called once with what became of an append, or with the error that hit its whole batch."""
 
 _HALVED_FROM = 128
-"""So few appends are always committed together."""
+"""The number of appends up to which a batch is not halved."""
 _IN_FLIGHT_MAX = 2
 _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
@@ -75,9 +75,9 @@ class GroupCommit:
         self._queue_bytes = 0
         self._start_scheduled = False
         self._in_flight: list[_Batch] = []
-        """In the order in which they were sent."""
+        """The batches that are being committed, in the order in which they were sent."""
         self._start_from = 1
-        """With so many appends the next batch starts; ``_NEVER``: one has to land before."""
+        """The number of queued appends at which the next batch starts; ``_NEVER``: one has to land first."""
         self._last_appends = 0
         """The number of appends in the last batch: their owners are about to send as many again."""
         self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
@@ -186,7 +186,7 @@ class GroupCommit:
         self.has_room = queued < settings.queue_max_appends and size_bytes <= settings.queue_max_bytes
 
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
-        """The store has answered, or the call was given up."""
+        """Takes the outcome of a batch, once the store has answered or the call was given up."""
         outcome = self._outcome(batch, task)
         if batch not in self._in_flight:
             self._overdue.discard(task)
@@ -259,7 +259,7 @@ class GroupCommit:
                 _log.error("journal.settled_raised", error=repr(error), exc_info=error)
 
     def _fail(self, failure: JournalFailed, batch: _Batch | None = None) -> None:
-        """Nothing may be appended any more: settles the batch in flight and all that is queued."""
+        """Stops all appending, and settles the batch in flight and all that is queued."""
         self._failed = self._failed or failure
         self._stopped = failure
         _log.critical("journal.failed", error=str(failure))

@@ -42,11 +42,12 @@ class PersistentActor(Generic[S, E]):
 
         @classmethod
         def __declares__(cls) -> tuple[Self, S, E]:
-            """For type checkers only: what they may infer from the class, as ``actorkit.testing.given`` does."""
+            """Declares, for type checkers only, what they may infer from the class, as ``actorkit.testing.given``
+            does."""
             ...
 
     def attach(self, entity: Decider) -> None:
-        """Called by the framework when the entity comes into memory."""
+        """Binds the actor to its entity; called by the framework when that comes into memory."""
         self._entity = entity
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:

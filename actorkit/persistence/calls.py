@@ -107,7 +107,7 @@ class Call(Coroutine[Any, Any, R]):
     begun_s: float
     """The time when its caller has begun it, by the loop's time; at whichever node that was."""
     deadline: float
-    """By the loop's time."""
+    """The time when the call expires, by the loop's time."""
 
     def __init__(
         self,
@@ -130,13 +130,13 @@ class Call(Coroutine[Any, Any, R]):
         """Greater than 1 when it may have been executed before: then it is looked up in the journal first."""
         self.trace = NO_TRACE
         self.command_id = ""
-        """Given once, however often the call is sent."""
+        """The call's id: given once, however often the call is sent."""
         self.order = 0
         """Grows with each call that enters its region."""
         self.driver: tuple[int, int] | None = None
-        """Of a step of a workflow: the shard of its run, and the epoch since which its node has had that."""
+        """The shard of the run whose step this is, if any, and the epoch since which the run's node has owned it."""
         self.hand_back: Callable[[Call[Any]], None] | None = None
-        """Of a call that came from another node: gives it back there where this node cannot run it."""
+        """Returns a call that this node cannot run to the node that sent it; ``None`` for local calls."""
         self._steps: Generator[Any, Any, R] | None = None
 
     # ------------------------------------------------------------------------------------------------- as a coroutine
@@ -158,7 +158,7 @@ class Call(Coroutine[Any, Any, R]):
         return steps.throw(kind) if value is None else steps.throw(kind, value, trace)
 
     def close(self) -> None:
-        """It will not be awaited (any more); what has begun goes on."""
+        """Discards a call that has not begun; one that has begun goes on."""
         if self.progress == "made":
             self.progress = "ended"
 
@@ -222,13 +222,13 @@ class Call(Coroutine[Any, Any, R]):
         self.future.set_exception(error)
 
     def withdraw(self) -> None:
-        """It goes on at another node: nobody here waits for it any more."""
+        """Ends the call here without an answer; it goes on at another node."""
         self.progress = "ended"
         self.bucket.pop(self, None)
         self.future.cancel()
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:
-        """Back to the start, where it is undone. False: its caller has been answered already."""
+        """Resets the call, so that it is handled again. False: its caller has been answered already."""
         if self.has_ended:
             self.progress = "ended"
             return False
@@ -241,7 +241,7 @@ class Call(Coroutine[Any, Any, R]):
         self.give_up("its deadline has passed")
 
     def give_up(self, why: str) -> None:
-        """Nobody waits any longer: what can be said honestly depends on how far the call has come."""
+        """Ends the wait: with ``Unavailable`` where the call surely had no effect, else with ``OutcomeUnknown``."""
         if self.progress == "queued" or self.handler.kind == "query":
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
         elif not self.future.done():

@@ -65,7 +65,7 @@ class Decision(msgspec.Struct, eq=False):
     sends: list[Sending] | None = None
     reminders: dict[str, Reminder] | None = None
     note: RunNote | None = None
-    """Of a run of a workflow: what people are to see of it from now on."""
+    """The new row in the table of runs, where the entity is a run of a workflow."""
     made: list[Call[Any]] | None = None
     """Calls that the handler has made: each must come to be used."""
     reply: Any = None

@@ -58,7 +58,7 @@ _EXACT: Final = (
     *(msgspec.inspect.NoneType, msgspec.inspect.BoolType, msgspec.inspect.IntType),
     *(msgspec.inspect.StrType, msgspec.inspect.BytesType),
 )
-"""Whatever equals a value of these may as well be it."""
+"""Types for which an equal value is as good as the original."""
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
 """Characters or bytes of a value that is not measured."""
@@ -99,7 +99,7 @@ class Encoding:
         something else."""
         self._exact = _classes_kept_exactly(parts[0])
         self._atoms = self._exact & _IMMUTABLE
-        """Those that are no records: whatever of them can be encoded is itself."""
+        """The exact classes that are no records: their values need no decoding to be kept."""
         self.is_value = is_value(declared)
         self.is_plain = _test_for_plain(declared, parts[0])
         """True only of values that are immutable and surely come back as they are."""
@@ -109,7 +109,7 @@ class Encoding:
         return (b"", value) if self.is_plain(value) else self.store(value, name)
 
     def store(self, value: Any, name: str = "") -> tuple[bytes, Any]:
-        """Its bytes, and what will be read from them: the same, sharing nothing that can change.
+        """Returns a value's bytes, and the value as read from them: equal, sharing nothing that can change.
 
         Raises ``TypeError`` where that is not possible, which says what is to blame; ``name`` is that of the value.
         """
@@ -141,7 +141,7 @@ def encoder_of(declared: Any) -> Callable[[Any], bytes]:
 
 
 def _encoder_for(parts: Iterable[msgspec.inspect.Type]) -> Callable[[Any], bytes]:
-    """MessagePack has moments without their zone, so where there are any they are written as text."""
+    """Returns the encoder for a type. Moments are written as text, since MessagePack drops their zone."""
     return _encode_with_zones if any(isinstance(part, msgspec.inspect.DateTimeType) for part in parts) else _encode
 
 
@@ -328,7 +328,7 @@ def _is_value(declared: Any) -> bool:
 
 
 def _is_value_within(declared: Any, asked: set[Any]) -> bool:
-    """``asked``: the classes that are being looked at, since one may contain itself."""
+    """Does the work of ``is_value``. ``asked``: the classes that are being looked at, since one may contain itself."""
     origin, arguments = get_origin(declared), get_args(declared)
     if origin is Annotated:
         return _is_value_within(arguments[0], asked)

@@ -119,11 +119,11 @@ class Entity:
         self.under_way = 0
         """Appends that have no result yet."""
         self.ended = False
-        """There is a successor, or the entity has left memory."""
+        """True once there is a successor, or the entity has left memory."""
         self.doubt = False
-        """Of one that has ended: an append may be stored, or yet come to be stored."""
+        """True if the activation has ended with an append that may be stored, now or later."""
         self.landed: Any = None
-        """Of one that has ended: called when no append is under way any more."""
+        """Called when no append of an ended activation is under way any more."""
         self.predecessor: Entity | None = None
         """The activation whose unanswered calls are to be settled first."""
         self.fruitless = 0
@@ -295,7 +295,7 @@ class Entity:
     # -------------------------------------------------------------------------------------------------------- conclude
 
     def _accept(self, decision: Decision, caller: Call[Any], then: Callable[[Entity], None] | None) -> None:
-        """The handler has replied: its answer goes to the gate, what it has decided to the journal."""
+        """Concludes a decision that has a reply: the answer goes to the gate, the append to the journal."""
         call, events = decision.call, decision.events
         counters = self.services.counters
         if call.handler.kind == "query":
@@ -328,7 +328,7 @@ class Entity:
     def _reject(
         self, decision: Decision, caller: Call[Any], then: Callable[[Entity], None] | None, refusal: Rejected
     ) -> None:
-        """The handler has refused: only that is stored, and only of a message or under a key."""
+        """Concludes a decision that refuses: only the refusal is stored, and only of a message or under a key."""
         self.services.counters.rejected += 1
         call, append = decision.call, None
         if decision.settles is not None:
@@ -350,7 +350,7 @@ class Entity:
             self.answer_from_memory(caller, None, refusal)
 
     def _fail(self, decision: Decision, caller: Call[Any], ending: CallError) -> None:
-        """Nothing of what the handler has decided is kept, nor the memory that it may have touched."""
+        """Discards a failed decision, and ends the activation if the handler may have touched the state."""
         if isinstance(ending, HandlerFailed):
             self.services.counters.handler_failures += 1
             cause = ending.__cause__
@@ -526,7 +526,7 @@ class Entity:
         self.release()
 
     def let_out(self, answer: Answer) -> None:
-        """All that an answer rests on is durable: it leaves."""
+        """Lets out an answer whose basis is durable, with its published values and its snapshot."""
         services = self.services
         for name, value in answer.views:
             services.publish(self.shard.shard, self.pid.type, name, self.pid.id, answer.sequence, value)
@@ -542,7 +542,7 @@ class Entity:
     # -------------------------------------------------------------------------------------------------- begin and end
 
     def begin(self, recovery: Recovery, answers: list[Answer], again: list[Call[Any]]) -> None:
-        """The journal has been read: what was not answered is settled, and calls are handled from now on."""
+        """Takes the recovered state, settles what was not answered, and begins to handle calls."""
         self.state, self.sequence, self.time_us = recovery.state, recovery.sequence, recovery.time_us
         self.opened_at = recovery.sequence
         self._resize(recovery.size_bytes)
@@ -572,7 +572,7 @@ class Entity:
         self.go_on()
 
     def _publish(self) -> None:
-        """The read model shows what the journal has. Asking for an id does not make it one that others see."""
+        """Publishes the recovered state, unless there are no events: asking for an id does not make it visible."""
         if self.sequence == 0:
             return
         services = self.services
@@ -596,7 +596,7 @@ class Entity:
             self.reopen(self)
 
     def leave(self) -> None:
-        """This activation handles nothing any more. Without the circle between entity and actor both are freed at
+        """Ends the activation, and breaks the reference cycle between entity and actor so that both are freed at
         once."""
         if not self.ended:
             self.services.answers_bytes -= sum(answer.size_bytes for answer in self.answers or ())
@@ -625,4 +625,4 @@ class Entity:
 
 
 def _nobody(_: Entity) -> None:
-    """The answer to one of several messages that came together: they are answered with the last."""
+    """Answers nobody: messages that came together are answered with the last of them."""

@@ -36,7 +36,7 @@ __all__ = ["fingerprint"]
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _THINGS_MAX: Final = 100_000
-"""A constant that leads to half of the program is followed so far: what lies beyond has no influence."""
+"""The most things that are followed, since a constant may lead to half of the program; the rest has no influence."""
 _FLAGS: Final = (
     inspect.CO_VARARGS
     | inspect.CO_VARKEYWORDS
@@ -95,7 +95,7 @@ class _CodeWalk:
         self._hash.update(ascii(words).encode())
 
     def _meet(self, *things: Any) -> None:
-        """Plain values are told at once, others by their number, and described later."""
+        """Describes plain values at once; numbers the others, to be described later."""
         self._tell(len(things))
         for thing in things:
             if _is_plain(thing):
@@ -138,7 +138,7 @@ class _CodeWalk:
             self._instance(thing)
 
     def _function(self, function: FunctionType) -> None:
-        """Of a decorator from elsewhere only what it decorates counts."""
+        """Describes a function. Of another package's decorator, only what it decorates counts."""
         code, space = function.__code__, function.__globals__
         cells = list(_contents(function))
         if self._is_own(str(space.get("__name__"))):
@@ -170,13 +170,13 @@ class _CodeWalk:
             self._meet(*(getattr(declared, name) for name in declared.__struct_fields__ if name != "cls"))
 
     def _declared(self, declared: msgspec.inspect.Type | msgspec.inspect.Field) -> None:
-        """The type of a field. A class is described by itself."""
+        """Describes the type of a field; a class is described separately."""
         self._tell(type(declared).__name__)
         cls = getattr(declared, "cls", None)
         self._meet(*((cls,) if cls is not None else (getattr(declared, name) for name in declared.__struct_fields__)))
 
     def _instance(self, thing: Any) -> None:
-        """By what a copy would be made of; but how another package's objects are made is none of our business."""
+        """Describes an object by what a copy would be made of; one of another package only by its class."""
         cls = thing.__class__
         self._meet(cls)
         is_own = self._is_own(cls.__module__)
@@ -226,7 +226,7 @@ class _CodeWalk:
             before = before[1], step.argval
 
     def _import(self, name: str, level: Any, space: Mapping[str, Any]) -> None:
-        """An import within a function, which the code may not have come to yet."""
+        """Follows an import within a function, which the code may not have come to yet."""
         self._tell(name)
         name = resolve_name("." * (level or 0) + name, space.get("__package__"))
         if self._is_own(name):

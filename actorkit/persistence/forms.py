@@ -38,7 +38,7 @@ class Shape(msgspec.Struct, frozen=True, omit_defaults=True):
     names: dict[str, int | str] = {}
     """The members of an enum, with what is stored for each: one more may have renumbered the others."""
     limits: dict[str, int | float] = {}
-    """As in ``msgspec.Meta``."""
+    """The constraints, named as in ``msgspec.Meta``."""
     pattern: str | None = None
     parts: tuple[tuple[Shape, ...], ...] = ()
     """The types of items: one of a list, each of a tuple, key and value of a map."""
@@ -53,20 +53,20 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """An event, or a record that stands in one."""
 
     fields: dict[str, Type]
-    """By the names under which they are stored."""
+    """The types of the fields, by the names under which they are stored."""
     tag: tuple[str, str | int | None] | None = None
     array: bool = False
-    """Its values are stored without names, in order."""
+    """True if its values are stored without names, in order."""
     omitted: dict[str, str] = {}
     """Fields that are not written where they have this value."""
     assumed: tuple[str, ...] = ()
     """Fields that have a default where they are not written, which nobody has declared to be meant."""
     defaults: dict[str, str] = {}
-    """This and what follows are about reading, and not stored."""
+    """The defaults of fields. Like the attributes below, they concern reading and are not stored."""
     added: tuple[str, ...] = ()
     """Fields that events may lack."""
     closed: bool = False
-    """Others than its own fields are refused."""
+    """True if unknown fields are refused."""
 
 
 Form: TypeAlias = tuple[Record, ...]
@@ -80,9 +80,9 @@ class Misfit(NamedTuple):
     """The path to it; empty: the event itself."""
     why: str
     lacking: bool = False
-    """It is not in the stored form."""
+    """True if the stored form lacks the field."""
     misread: bool = False
-    """It would be read as something else, without a word."""
+    """True if it would silently be read as something else."""
 
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {

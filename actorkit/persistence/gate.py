@@ -31,25 +31,25 @@ class Answer(msgspec.Struct, eq=False):
     ending: CallError | None
     """The error that the call ends with, if not with the reply."""
     epoch: int
-    """The shard's when the call was handled."""
+    """The shard's epoch when the call was handled."""
     sequence: int
-    """The entity's, as the answer has seen it."""
+    """The entity's sequence, as the answer has seen it."""
     append: Append | None = None
     """The append that has to be stored first; ``None``: the answer rests on memory."""
     durable: bool = False
-    """Nothing of its own is still on its way."""
+    """True if no append of its own is still under way."""
     then: Callable[[Any], None] | None = None
     """The function that is called instead of answering, with the entity: the caller is answered otherwise. It refers to
     no entity by itself, so that one which has ended is freed although this still waits there."""
     confirmed: bool | None = None
-    """Of one that rests on memory, without a valid lease: the store has been asked (``False``), and has confirmed that
-    the shard was still ours when the call had been handled (``True``)."""
+    """The check of ownership for an answer from memory without a valid lease. ``False``: the store has been asked;
+    ``True``: it has confirmed that the shard was still ours when the call had been handled (``True``)."""
     lost: bool = False
-    """Its append is surely not stored."""
+    """True if its append is surely not stored."""
     refused: str = ""
-    """Why the journal never stores its append."""
+    """The reason why the journal has refused its append, if it has."""
     size_bytes: int = 0
-    """Of what a query has read, where that may be large: how much waits here."""
+    """The size of a query's reply that waits here, where it may be large."""
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
 

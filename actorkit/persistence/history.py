@@ -32,7 +32,7 @@ class Past(msgspec.Struct, Generic[S], frozen=True):
     version: int
     """The sequence of the last event that the state includes; 0: none."""
     time_us: int
-    """That event's time, in microseconds since 1970 UTC; 0: none."""
+    """The time of that event, in microseconds since 1970 UTC; 0: none."""
 
 
 class _PastEntity:
@@ -72,15 +72,15 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One event of an entity."""
 
     version: int
-    """Its number, and the entity's version after it."""
+    """The event's number, and the entity's version after it."""
     time: datetime
     event: str
-    """Its name; empty where a command has sent or set something without an event."""
+    """The event's name; empty where a command has sent or set something without an event."""
     fields: dict[str, Any]
     by: str
     """The command that has emitted it."""
     command: str
-    """That call's id: events of one command have the same."""
+    """The id of that call, shared by all of its events."""
     cause: str = ""
     """The id of the call that has led to it, if it was another entity's."""
     key: str | None = None

@@ -65,7 +65,7 @@ class IndexedField(NamedTuple):
     ordered: bool
     kinds: tuple[type[Any], ...]
     zoned: bool = True
-    """Of times: whether they have a zone. They do, unless they are declared to have none."""
+    """True if the field's times have a zone, as they do unless declared otherwise."""
 
 
 class Declared(NamedTuple):

@@ -26,7 +26,7 @@ __all__ = ["MODULE", "KnownForms", "modules_of", "read_forms"]
 _SENT: Final = 0
 """The version of forms that are no event's, but those of a method; events begin with 1."""
 MODULE: Final = "."
-"""In place of a method's name: the form is the module that has the class, for those who look at entities later."""
+"""Stands for a method's name where the form names the module of the class, for tools that look at entities later."""
 
 Problem: TypeAlias = tuple[str, str]
 """A mismatch, and what to do about it."""
@@ -59,16 +59,17 @@ class KnownForms:
 
     def __init__(self, stored: Iterable[EventForm] = (), release: int = 0) -> None:
         self.unstored: dict[str, dict[str, EventForm]] = {}
-        """By entity type and event; most programs have stored each of their events once, and nothing is left."""
+        """The forms that are not stored yet, by entity type and event; mostly empty."""
         self.lowered: dict[tuple[str, str], list[str]] = {}
-        """By entity type and event, the forms in which earlier releases have stored what is downcast to them now."""
+        """The forms in which earlier releases have stored the events that are downcast now, by entity type and
+        event."""
         self._release = release
         self._stored: dict[str, list[EventForm]] = {}
         for form in stored:
             self._stored.setdefault(form.type, []).append(form)
 
     def admit(self, entity_type: EntityType) -> None:
-        """Holds a type against what is stored before it is used. Raises ``EventMismatch``."""
+        """Checks a type against what is stored before it is used. Raises ``EventMismatch``."""
         stored = self._stored.get(entity_type.name, ())
         problems, _ = _compared(stored, {entity_type.name: entity_type}, self._release)
         if problems:
@@ -110,7 +111,7 @@ class KnownForms:
         return tuple(forms.values())
 
     def are_stored(self, append: Append) -> None:
-        """The append is stored, and its forms with it."""
+        """Notes that the forms of an append are stored."""
         for form in append.forms:
             unstored = self.unstored.get(form.type)
             if unstored is not None:
@@ -122,7 +123,7 @@ class KnownForms:
 async def read_forms(
     store: FormStore, declared: Mapping[str, EntityType | None], *, owns: bool = True
 ) -> tuple[KnownForms, list[str]]:
-    """Holds a program against what the journal has; also tells what newer programs have stored that it cannot use.
+    """Checks a program against what the journal has; also tells what newer programs have stored that it cannot use.
 
     ``declared`` has its entity types by name; ``None``: there are several of that name, and the one that is used is
     looked at then. A program that owns no entities need not know all types. Raises ``EventMismatch`` with all that does

@@ -26,7 +26,7 @@ NO_DEFAULT: Final = object()
 """Stands for the default of a field that has none."""
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
-"""Whatever equals a value of these may as well be it: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
+"""Classes for which an equal value will do: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = (

@@ -27,7 +27,7 @@ class _Delivery:
     """The call that brings messages; declared like any other, so that it travels like any other."""
 
     def deliver(self, sender: str, reminder: str | None, calls: tuple[tuple[int, bytes], ...]) -> None:
-        """``calls`` are numbered as the journal has them, each a ``StoredCall``."""
+        """Delivers messages; ``calls`` are numbered as the journal has them, each a ``StoredCall``."""
 
 
 DELIVERY: Final = Handler("command", Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
@@ -40,7 +40,7 @@ class Delivered(msgspec.Struct, frozen=True):
     call: Call[Any]
     settles: Settlement
     is_last: bool
-    """Of those that came together: when it has been answered, all have."""
+    """True for the last of the messages that came together: its answer stands for all."""
 
 
 def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivered]:

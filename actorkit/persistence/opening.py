@@ -176,7 +176,7 @@ class Openings:
         return record is not None and record.epoch == append.epoch and record.metadata == append.metadata
 
     def _give_up(self, entity: Entity, error: JournalError | EventError) -> None:
-        """The entity cannot be opened now. Each caller is told what is known."""
+        """Gives up opening an entity, and tells each caller what is known."""
         services, pid = self._services, str(entity.pid)
         broken: CallError
         if isinstance(error, EventError | JournalCorrupt):
@@ -238,7 +238,7 @@ class Openings:
         return recovery
 
     async def _save_snapshot(self, entity: Entity, recovery: Recovery) -> None:
-        """The recovery took long: the next one is to be quicker. Nothing depends on this."""
+        """Saves a snapshot after a slow recovery, so that the next is quicker. Nothing depends on this."""
         try:
             last = await self._services.store.read_stream(entity.stream, after=recovery.sequence - 1, limit=1)
         except JournalError as error:

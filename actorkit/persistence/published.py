@@ -47,7 +47,7 @@ class Shown(msgspec.Struct, frozen=True):
 
     value: Any
     data: bytes
-    """The same as it travels."""
+    """The value's bytes, as they travel."""
 
 
 class Published(Generic[A, R]):
@@ -65,7 +65,7 @@ class Published(Generic[A, R]):
         self.type: Any = None
         """The declared type of the value, without ``None``; known once the class has been defined."""
         self.indexed = NOTHING_INDEXED
-        """By which fields the read model finds entries; known once the class has been defined."""
+        """The fields by which the read model finds entries; known once the class has been defined."""
         self._indexes = indexes
         self._encoding: Encoding | None = None
         self.__doc__ = function.__doc__

@@ -43,7 +43,7 @@ class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
     """The end of a command: a reply, or a refusal (then ``code`` is set)."""
 
     digest: bytes
-    """Of the handler and its arguments, where the command had an idempotency key."""
+    """The digest of the handler and its arguments, where the command had an idempotency key."""
     reply: msgspec.Raw = msgspec.Raw(b"\xc0")
     code: str = ""
     args: tuple[Any, ...] = ()
@@ -65,9 +65,9 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     causation: str = ""
     trace_parent: str = ""
     tries: int = 0
-    """Of a reminder: how often its command has failed."""
+    """The number of times that a reminder's command has failed."""
     digest: bytes = b""
-    """Of what it means, where a release that does not know all of it may find that the rest means the same."""
+    """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -82,14 +82,16 @@ decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(Comm
 
 
 def encode_outcome(digest: bytes, reply: bytes) -> bytes:
-    """``reply`` is MessagePack already, made by the handler's signature."""
+    """Encodes the outcome of a command that has replied; ``reply`` is MessagePack already, made by the handler's
+    signature."""
     if not digest:
         return _KEYLESS_HEAD + reply + _KEYLESS_TAIL
     return _encoder.encode(CommandOutcome(digest, msgspec.Raw(reply)))
 
 
 def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:
-    """Raises ``TypeError``, ``ValueError`` or ``OverflowError`` where something that it says has no stored form."""
+    """Encodes the outcome of a refused command. Raises ``TypeError``, ``ValueError`` or ``OverflowError`` where a part
+    of the refusal has no stored form."""
     attributes = {name: tagged(value, name) for name, value in vars(rejected).items()}
     args = tuple(tagged(value, "an argument") for value in rejected.args)
     return _encoder.encode(CommandOutcome(digest, code=rejected.code, args=args, attributes=attributes))

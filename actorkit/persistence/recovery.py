@@ -31,7 +31,7 @@ class Recovery(msgspec.Struct):
     ignored: list[tuple[int, str]] = []
     """Snapshots that were not used, by sequence, and why."""
     size_bytes: int = 0
-    """Of the snapshot and the events after it, as stored."""
+    """The stored size of the snapshot and the events after it."""
 
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
         """Goes on with the events of a page."""

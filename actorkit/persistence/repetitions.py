@@ -31,11 +31,11 @@ Recalled: TypeAlias = bytes | Literal["new"]
 
 _GAP_MAX_US: Final = 1_000_000
 _KEY_BYTES: Final = 300
-"""Of a key with its place in memory."""
+"""The memory that one key takes, with its entry."""
 _KEYS_FIRST: Final = 64
 _KEYS_GROWTH: Final = 8
-"""So many keys are read first, and so many times as many next, while these may find room in memory: few entities have
-many keys, and outcomes may be large."""
+"""The size of the first read of keys, and the factor by which reads grow while the keys may fit in memory: few entities
+have many keys, and outcomes may be large."""
 
 
 class Remembered(NamedTuple):
@@ -68,7 +68,7 @@ class KeyMemory:
 
     @property
     def size_bytes(self) -> int:
-        """About how much memory it takes."""
+        """An estimate of the memory that it takes."""
         return self._bytes + _KEY_BYTES * len(self._newest)
 
     def find(self, key: str, now_us: int) -> Remembered | None:

@@ -54,7 +54,7 @@ class ShardOwnership(Protocol):
         ...
 
     async def settle_doubt(self, epoch: int) -> bool:
-        """An append under ``epoch`` may still be on its way, or was fenced: raises the epoch, which kills it.
+        """Raises the epoch, so that an append under ``epoch`` that is in doubt, or was fenced, is never stored later.
 
         Returns whether this process still owns the shard. If so, what the journal says afterwards is final for
         everything that was sent under ``epoch``.
@@ -80,7 +80,7 @@ class Counters(msgspec.Struct, gc=False):
 
 @dataclass(kw_only=True, slots=True)
 class EntityServices:
-    """One for all entities of a process."""
+    """The services that all entities of a process share."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -96,13 +96,13 @@ class EntityServices:
     publish: Callable[[int, str, str, str, int, Any], None]
     """(shard, entity type, name of the published method, entity id, sequence, value or ``None``)"""
     decided: Callable[[Append, Appended], None]
-    """An append with messages, reminders or a note of a run is stored."""
+    """Called when an append with messages, reminders or a note of a run is stored."""
     check_lane: Callable[[int, str, str], None]
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
     fatal: Callable[[JournalFailed], None]
     counters: Counters
     drivers: dict[int, int] = field(default_factory=dict[int, int])
-    """By shard of runs: the epoch of whoever drives them, as the newest of their steps has it."""
+    """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""

@@ -8,7 +8,7 @@ __all__ = ["PersistenceSettings"]
 
 
 class PersistenceSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How persistent actors are kept. Every limit has a reason; raise one only with the memory that it costs."""
+    """Settings of persistent actors. Every limit has a reason; raise one only with the memory that it costs."""
 
     deadline_default_s: float = 5.0
     """The deadline of a call that gives none."""
@@ -50,7 +50,7 @@ class PersistenceSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Snapshots that wait to be stored; beyond that the oldest waiting one is dropped, since all are expendable."""
 
     keys_window_s: float = 26 * 3600
-    """How long an idempotency key is remembered, by event time: the promised 24 h and a margin of 2 h."""
+    """The time for which an idempotency key is remembered, by event time: the promised 24 h and a margin of 2 h."""
 
     keys_max: int = 100_000
     """Keys that one entity remembers; beyond that new ones are answered ``Overloaded`` rather than old ones

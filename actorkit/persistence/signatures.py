@@ -155,7 +155,7 @@ class Signature:
         return self._arguments.encode(self._in_order(*bound))
 
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
-        """Raises ``TypeError`` where the bytes do not fit the signature."""
+        """Decodes arguments. Raises ``TypeError`` where the bytes do not fit the signature."""
         try:
             return msgspec.structs.astuple(self._arguments.decode(arguments))
         except UNDECODABLE as error:

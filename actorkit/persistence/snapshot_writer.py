@@ -26,8 +26,8 @@ _SAID_MAX: Final = 1_000
 """Kinds of faults that are logged in the life of a process."""
 _PAUSE_TIMES: Final = 10
 _PAUSE_MAX_S: Final = 0.5
-"""Where no other entity's snapshot waits, there is a pause of so many times what the last one took. A busy entity would
-else have one stored all the time, and in SQLite its own appends wait for that."""
+"""The pause after a snapshot where no other entity's waits: a multiple of the time that it took, up to a limit. A busy
+entity would otherwise have one stored all the time, and in SQLite its own appends wait for that."""
 
 _log = structlog.get_logger("actorkit.persistence")
 
@@ -63,7 +63,7 @@ class SnapshotWriter:
             return None
 
     def ignored(self, entity_type: EntityType, stream: str, sequence: int, why: str) -> None:
-        """A stored snapshot was not used."""
+        """Logs that a stored snapshot was not used."""
         if why != OTHER_CODE or self._is_new(entity_type, why):
             _log.warning("entity.snapshot_ignored", entity=stream, sequence=sequence, why=why)
 

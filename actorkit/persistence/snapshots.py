@@ -35,7 +35,7 @@ _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
 OTHER_CODE: Final = "made by other code: the @applies methods, or what they use, have changed since"
-"""Why a snapshot is not used that was right under an earlier release."""
+"""The reason for ignoring a snapshot that was right under an earlier release."""
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
@@ -80,7 +80,7 @@ def _digest(*parts: object) -> bytes:
 
 
 def encode_state(state: Any) -> bytes:
-    """Raises ``ValueError``, with the name of the field, where it has no bytes."""
+    """Encodes a state. Raises ``ValueError``, with the name of the field, where it cannot."""
     try:
         return encoder_of(state.__class__)(state)
     except Exception as error:
@@ -104,7 +104,7 @@ def not_given_again(state: Any, encoded: bytes) -> str | None:
 def encode_snapshot(
     entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
 ) -> StoredSnapshot:
-    """``event`` is the digest of the event with this sequence.
+    """Encodes a snapshot; ``event`` is the digest of the event with this sequence.
 
     Raises ``ValueError`` where the state cannot be encoded or would come back as another one, and whatever comparing it
     raises.

@@ -73,7 +73,7 @@ class ActivationQueue:
         self._calls_max = calls_max
         self._entity_calls_max = entity_calls_max
         self._lines: OrderedDict[int, _Line] = OrderedDict()
-        """By shard; the one that is next stands first."""
+        """The line of each shard; the one that is next stands first."""
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
@@ -87,7 +87,7 @@ class ActivationQueue:
         return bool(self._lines)
 
     def add(self, shard: int, call: Call[Any]) -> list[Call[Any]]:
-        """A call for an entity that is not in memory. Returns what does not wait (any more), because it is too much.
+        """Queues a call for an entity that is not in memory. Returns the calls that are shed for lack of room.
 
         Where too many wait for the shard, that is the entity in the middle, which would have to wait longest.
         """
@@ -113,7 +113,7 @@ class ActivationQueue:
         return self._drop(shard, line, line.older.pop())
 
     def next(self, ready: Callable[[int], bool]) -> tuple[int, PersistenceId, list[Call[Any]]] | None:
-        """The entity that comes into memory now, taken out, of a shard that is ready."""
+        """Takes out the entity that comes into memory next, from a shard that is ready."""
         for shard in list(self._lines):
             if not ready(shard):
                 continue
@@ -132,7 +132,7 @@ class ActivationQueue:
         return None
 
     def take(self, shard: int) -> list[Call[Any]]:
-        """All calls of a shard, taken out."""
+        """Takes out all calls of a shard."""
         line = self._lines.pop(shard, None)
         return [] if line is None else [call for calls in line.calls.values() for call in _living(calls)]
 
@@ -155,7 +155,8 @@ class ActivationQueue:
         return self._hopeless(now, rate, horizon_s) if rate else []
 
     def _hopeless(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
-        """Drops who waits in vain. An entity comes after all older or all newer ones, and as many of the others."""
+        """Drops the calls that wait in vain. An entity comes after all older or all newer ones, and as many of the
+        others."""
         sizes = sorted(len(line.calls) for line in self._lines.values())
         sums = [0, *accumulate(sizes)]
         hopeless: list[Call[Any]] = []

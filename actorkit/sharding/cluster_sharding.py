@@ -39,7 +39,7 @@ __all__ = ["ClusterSharding"]
 
 _TIMER_MIN_S = 0.001
 _POLL_S = 0.01
-"""The interval at which leaving looks if it is done."""
+"""The interval at which a leaving node checks whether it is done."""
 
 
 class ClusterSharding:
@@ -137,14 +137,14 @@ class ClusterSharding:
         self._region.leases.excluded()
 
     def connected(self, address: str) -> None:
-        """There is a connection to a node, which is told at once what is owned here."""
+        """Notes a new connection, and tells that node which shards are owned here."""
         self._connected.add(address)
         self.router.connected(address)
         if self.tenures:
             self._remoting.send(address, ShardsOwned(dict(self.tenures)))
 
     def lost_contact(self, address: str) -> None:
-        """The connection to a node has broken, or none can be made."""
+        """Notes that the connection to a node has broken, or none can be made."""
         self._connected.discard(address)
         self.incoming.disconnected(address)
         self.router.disconnected(address)
@@ -162,7 +162,7 @@ class ClusterSharding:
             self._carry_out()
 
     def _changed(self) -> None:
-        """Members have changed, or what they say of themselves."""
+        """Handles a change of the members, or of what they say of themselves."""
         members, owned = self._cluster.members, self._cluster.owned
         # Before the store has answered, nobody knows who else is there.
         has_owners = not self._cluster.valid() or any(member.owns for member in members)

@@ -52,21 +52,22 @@ Key: TypeAlias = tuple[str, str, bool]
 """The stream, the name of its reminder or the receiver of its lane, and whether it is a lane."""
 
 _POSTED: Final = "inbox/"
-"""How the senders of messages begin that were commands in the inbox."""
+"""The prefix of the sender of a message that came from the inbox."""
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
 _PAGE_BYTES: Final = 1 << 15
-"""From this on a page of a lane may not have had room for its next message, which can take nearly all of a page."""
+"""The size from which a lane's page may have lacked room for the next message, which can take nearly a whole page."""
 _UNDER_WAY_MAX_BYTES: Final = 256 << 20
-"""With so much under way, no more is read."""
+"""The size of the deliveries under way at which reading stops."""
 _LANES_MAX: Final = 1_000
-"""Of how many lanes of a shard it is known how many messages they have."""
+"""The most lanes of a shard whose messages are counted."""
 _MEANWHILE_MAX: Final = 100_000
-"""Of so many it is noted what happens during one read. Others may be tried twice, or wait until all are looked at."""
+"""The most lanes and reminders whose changes are noted during one read. Others may be tried twice, or wait until all
+are looked at."""
 _AWAY_MAX_S: Final = 10.0
-"""After this time at most a receiver that was not there is looked for again."""
+"""The longest wait before an absent receiver is tried again."""
 _TRIES_OF_UNREADABLE: Final = 6
-"""A reminder that this release cannot read does not tell how often it was tried: the next may come in half a minute."""
+"""The tries assumed for a reminder that this release cannot read, so that the next comes in about half a minute."""
 
 
 class Courier:
@@ -82,18 +83,18 @@ class Courier:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._next_us: dict[int, int] = {}
-        """By shard: before this nothing of it is due. Shards that are not here have not been looked at."""
+        """The time before which nothing is due, for each shard that has been looked at."""
         self._under_way: dict[Key, int] = {}
         """Deliveries under way, each with the amount that has come for it meanwhile."""
         self._taken: list[Due] = []
-        """Those of them that begin in the next turn of the loop."""
+        """The deliveries that begin in the next turn of the loop."""
         self._under_way_bytes = 0
         self._meanwhile: dict[Key, Literal["taken", "changed"]] = {}
         """Lanes and reminders of which the page that is being read may be out of date."""
         self._calls: dict[Key, Call[Any]] = {}
         """The deliveries that have no answer."""
         self._waiting: dict[int, dict[tuple[str, str], int]] = {}
-        """By shard and lane, for a bounded number of lanes: about how many messages have not been handled."""
+        """The rough number of unhandled messages, by shard and lane, for a bounded number of lanes."""
         self._timer: asyncio.TimerHandle | None = None
         self._wake_us = _NEVER_US
         self._reading = False
@@ -101,16 +102,16 @@ class Courier:
         """True if as much is under way as may be: reading goes on when half of it has ended."""
         self._closed = False
         self.delivered = 0
-        """For metrics: messages and reminders that were handled."""
+        """Count of messages and reminders that were handled."""
         self.failed = 0
-        """For metrics: deliveries that came to nothing, and are tried again."""
+        """Count of deliveries that failed, and are tried again."""
 
     def start(self) -> None:
-        """From now on whatever is due is delivered."""
+        """Starts delivering what is due."""
         self._look_around()
 
     def close(self) -> None:
-        """Nothing is delivered any more; what is under way is not waited for."""
+        """Stops delivering, without waiting for what is under way."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -119,22 +120,22 @@ class Courier:
 
     @property
     def under_way(self) -> int:
-        """For metrics: deliveries that have no answer yet."""
+        """The number of deliveries that have no answer yet."""
         return len(self._under_way)
 
     # --------------------------------------------------------------------------------------------------- what is due
 
     def served(self, shard: Shard) -> None:
-        """A shard is served here from now on: what is due there is not known."""
+        """Looks for what is due in a shard that is now served here."""
         self._waiting[shard.shard] = {}
         self._due(shard.shard, 0)
 
     def owes(self, shard: int) -> None:
-        """Others have added to what the shard owes, and it is due."""
+        """Notes that others have added to what the shard owes, and it is due."""
         self._due(shard, 0)
 
     def decided(self, append: Append, result: Appended) -> None:
-        """An append is stored with messages, reminders, or the time at which a lane is to be tried again."""
+        """Schedules the messages, reminders and retries of lanes that an append has stored."""
         due_us, under_way, sender = _NEVER_US, self._under_way, append.stream
         waiting = self._waiting.setdefault(append.shard, {})
         for number, sending in enumerate(append.sends, result.position << NUMBER_BITS):
@@ -205,7 +206,7 @@ class Courier:
         self._timer = self._loop.call_later(max(delay_s, 0.0), self._wake)
 
     def _wake(self) -> None:
-        """Something is due, or the time has come to look."""
+        """Starts reading what is due, unless a read is under way or there is no room."""
         self._timer = None
         self._wake_us = _NEVER_US
         if not self._reading and not self._is_full:
@@ -213,7 +214,7 @@ class Courier:
             self._region.begin_task(self._read(), "actorkit.courier")
 
     def _look_around(self) -> None:
-        """Rows may also be set by others, as when a refused message is tried again: so all shards are looked at."""
+        """Looks at all shards, since others may set rows too, as when a refused message is retried."""
         if self._closed:
             return
         for shard in self._next_us:
@@ -260,8 +261,7 @@ class Courier:
     # ------------------------------------------------------------------------------------------------------- delivery
 
     def _take(self, due: Due, come_since: int = 0) -> None:
-        """It is under way from now on, and delivered in a turn of its own: its receiver may be the entity that is
-        telling of it."""
+        """Starts a delivery in the next turn of the loop: its receiver may be the entity that is reporting it now."""
         key = due.stream, due.name, due.lane
         if key in self._under_way or not self._region.shard(due.shard).direct:
             self._due(due.shard, 0)
@@ -329,7 +329,7 @@ class Courier:
             self._let_go(due, may_have_more=may_have_more)
 
     def _put_off(self, due: Due, error: BaseException) -> None:
-        """It could not be handled: it is tried again later, for longer each time."""
+        """Schedules another try of a failed delivery, after a longer wait each time."""
         self.failed += 1
         reminder = None if due.lane else _call_of(due)
         tries = due.tries + 1 if due.lane else _TRIES_OF_UNREADABLE if reminder is None else reminder.tries + 1
@@ -377,7 +377,7 @@ class Courier:
             self.decided(append, result)
 
     def _ended(self, due: Due, result: AppendResult | JournalError | Overloaded) -> None:
-        """The journal knows what has become of this, or could not be told."""
+        """Ends a delivery: at once if the journal has stored its outcome, else after a pause."""
         if type(result) is Appended:
             self._let_go(due, may_have_more=due.lane and _may_have_more(due))
         else:
@@ -385,7 +385,7 @@ class Courier:
             self._loop.call_later(self._settings.redelivery_first_s, partial(self._let_go, due, may_have_more=True))
 
     def _let_go(self, due: Due, *, may_have_more: bool) -> None:
-        """Nothing of this is under way any more."""
+        """Frees the room of a delivery that has ended, and reads on if more may be due."""
         if self._under_way.pop((due.stream, due.name, due.lane), 0) or may_have_more:
             self._due(due.shard, 0)
         self._under_way_bytes -= _size_bytes(due)

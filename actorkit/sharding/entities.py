@@ -34,9 +34,9 @@ _LOOKS: Final = 64
 _LOOKS_OF_A_SWEEP: Final = 10_000
 """The number of entities that are looked at, at once, for some that can leave when there are too many."""
 _LOOK_S: Final = 1.0
-"""The interval at which it is looked if those in memory have grown too large."""
+"""The interval between checks whether the entities in memory have grown too large."""
 _QUEUE_TICK_S: Final = 0.1
-"""The interval at which it is looked, while entities wait to come into memory, which of them wait in vain."""
+"""The interval between checks for entities that wait in vain to come into memory."""
 _READS_MAX: Final = 2
 """The most reads for crowds that are under way: the store has the next while the loop folds the one before."""
 _ENTITY_BYTES: Final = 1_500
@@ -74,11 +74,11 @@ class Entities:
         self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
         self._openings = Openings(services, opened=self._opened, unreadable=self._unreadable)
         self._opening: set[Entity] = set()
-        """Those that have come for the first time and are not open yet."""
+        """Entities that have newly come into memory and are not open yet."""
         self.bound = 2 * settings.entities_max
         """The number of entities that there are at most."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
-        """Those that were used last stand last."""
+        """The entities in memory, the most recently used last."""
         self._by_shard: dict[int, dict[PersistenceId, Entity]] = {}
         self._sweep_number = 0
         """The number of the sweep: an entity's last use is told in these."""
@@ -89,7 +89,7 @@ class Entities:
                 timer.cancel()
 
     def close(self) -> None:
-        """Nothing comes into memory any more; calls that wait for that have ended."""
+        """Drops all entities, and those that wait to come into memory, whose calls have ended already."""
         self.stop_sweeping()
         if self._ticker is not None:
             self._ticker.cancel()
@@ -105,7 +105,7 @@ class Entities:
         return not self._queue and all(entity.idle for entity in self.here.values())
 
     def _of(self, shard: Shard) -> Iterable[Entity]:
-        """Those in memory that belong to the shard."""
+        """Returns the shard's entities that are in memory."""
         return self._by_shard.get(shard.shard, {}).values()
 
     def is_quiet(self, shard: Shard) -> bool:
@@ -121,7 +121,7 @@ class Entities:
     # ------------------------------------------------------------------------------------------------- into memory
 
     def take(self, entity: Entity, call: Call[Any]) -> None:
-        """A call for an entity that is in memory."""
+        """Hands a call to an entity that is in memory."""
         self.here.move_to_end(entity.pid)
         entity.used = self._sweep_number
         if entity.waiting is None:
@@ -130,7 +130,7 @@ class Entities:
             entity.queue(call)
 
     def bring_in(self, call: Call[Any], shard: Shard) -> None:
-        """A call for an entity that is not."""
+        """Queues a call for an entity that is not in memory."""
         self._shed(self._queue.add(shard.shard, call))
         self.go_on()
 
@@ -138,7 +138,7 @@ class Entities:
         _overloaded(calls, f"what waits to come into memory on {self._name}", self._settings.buffer_max_calls)
 
     def go_on(self) -> None:
-        """There is something to be brought in, or room for it; those of one turn of the loop come together."""
+        """Schedules bringing in the entities that wait; those of one turn of the loop come together."""
         if self._queue and not self._gathering:
             self._gathering = True
             self._services.loop.call_soon(self._bring_in_many)
@@ -211,7 +211,7 @@ class Entities:
             self._sweep_later()
 
     def _opened(self, entity: Entity) -> None:
-        """It has begun to handle calls: there is room for another."""
+        """Frees the entity's place among those that are being opened."""
         if entity in self._opening:
             self._opening.discard(entity)
             self.go_on()
@@ -222,7 +222,7 @@ class Entities:
         self._unread(entity.pid)
 
     def reopen(self, ended: Entity) -> None:
-        """An activation has ended by itself: its successor takes the calls from now on, once it is open."""
+        """Opens the successor of an activation that has ended by itself, and gives it the calls that wait."""
         try:
             entity = Entity(ended.entity_type, ended.pid, ended.shard, self._services, self._reopen)
         except Exception as error:  # noqa: BLE001 - as in _activate
@@ -248,7 +248,7 @@ class Entities:
         return bytes > self._settings.entities_max_bytes and count > 1
 
     def _shrink(self, looks: int) -> None:
-        """While there are too many, those that were not used for longest leave, unless they are busy.
+        """Removes the least recently used idle entities while there are too many.
 
         Looks at a bounded number of them. What has to stay goes to the end of the line, so the next time goes on with
         those behind it.
@@ -271,14 +271,14 @@ class Entities:
         self._looker = asyncio.get_running_loop().call_later(_LOOK_S, self._look)
 
     def _look(self) -> None:
-        """States grow by events, and memories of keys by outcomes, also where nobody comes into memory."""
+        """Checks the memory in use: states and remembered keys grow also while no entity comes in."""
         self._looker = None
         self._shrink(_LOOKS)
         if self.here:
             self._look_later()
 
     def remove(self, entity: Entity) -> None:
-        """It leaves memory: from now on calls go to a new activation."""
+        """Removes an entity from memory: from now on calls go to a new activation."""
         del self.here[entity.pid]
         of_shard = self._by_shard[entity.shard.shard]
         del of_shard[entity.pid]
@@ -288,7 +288,7 @@ class Entities:
         entity.leave()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:
-        """Somebody else may write, or have written: nothing in memory of this shard counts any more.
+        """Drops the entities of a shard that another node may write, and returns their unanswered calls.
 
         Returns the calls that have no answer; they are the caller's to look after.
         """
@@ -311,7 +311,7 @@ class Entities:
             self._sweep_later()
 
     def _passivate(self) -> None:
-        """Those that were not used for long leave, a bounded number of them in each turn of the loop."""
+        """Removes entities that were idle for long, a bounded number of them in each turn of the loop."""
         for entity in list(islice(self.here.values(), _PASSIVATED_AT_ONCE)):
             if self._sweep_number - entity.used <= _SWEEPS:
                 return

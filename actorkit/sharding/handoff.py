@@ -64,8 +64,7 @@ __all__ = [
 
 
 _LOOK_EVERY_S: Final = 0.005
-"""The interval at which it is looked if shards that are being drained are quiet: not worth a signal from each
-entity."""
+"""The interval between checks whether draining shards are quiet: not worth a signal from each entity."""
 
 
 class ShardPhase(Enum):
@@ -86,7 +85,7 @@ class Input(Enum):
 
     PLACED_HERE = "placed here"
     PLACED_ELSEWHERE = "placed elsewhere"
-    """Or on another node than before."""
+    """Placed on another node than this one, or than before."""
     ACQUIRED = "acquired"
     LOST = "lost"
     MAY_LEAVE = "allowed to leave"
@@ -110,11 +109,11 @@ class StopAcquiring(ShardEffect, frozen=True):
 
 
 class AskNow(ShardEffect, frozen=True):
-    """Something that is wanted may be free now (``Leases.ask_now``)."""
+    """Ask for the wanted shards now: one may be free (``Leases.ask_now``)."""
 
 
 class Serve(ShardEffect, frozen=True):
-    """Its entities take calls (``Routing.acquired``)."""
+    """Let its entities take calls (``Routing.acquired``)."""
 
     tenure: int
 
@@ -149,7 +148,7 @@ class _Holding:
         self.placed: str | None = None
         """The address of the node that should own it; ``None``: none could up to now."""
         self.tenure = 0
-        """The present or the last one here."""
+        """The shard's present or last tenure on this node."""
         self.until_s = 0.0
 
 
@@ -179,7 +178,7 @@ class Handoffs:
         self._moving: dict[int, _Holding] = {}
         """Shards that are being handed off: at most ``handoffs_max``."""
         self._look_s = 0.0
-        """The time when it is looked again if those that are being drained are quiet."""
+        """The time of the next check whether draining shards are quiet."""
         self._effects: list[ShardEffect] = []
 
     # --------------------------------------------------------------------------------------------------------- facts
@@ -224,31 +223,32 @@ class Handoffs:
         self._start(now)
 
     def acquired(self, now: float, shard: int, unbroken_since: int) -> None:
-        """The lease is ours, since that epoch; perhaps it was before, and still is."""
+        """Notes that the lease is ours since that epoch; it may have been ours already."""
         each = self._shards[shard]
         each.tenure = unbroken_since
         self._handle(now, each, Input.ACQUIRED)
         self._start(now)
 
     def lost(self, now: float, shard: int) -> None:
-        """The lease is not ours any more, without our having given it up."""
+        """Notes that the lease was lost without being given up."""
         self._handle(now, self._shards[shard], Input.LOST)
         self._start(now)
 
     def released(self, now: float, shard: int) -> None:
-        """The lease is given up, after ``Release``."""
+        """Notes that the lease is given up, after ``Release``."""
         self._handle(now, self._shards[shard], Input.RELEASED)
         self._start(now)
 
     def told(self, now: float, shard: int, tenure: int) -> None:
-        """Another node says that it owns the shard, since that tenure."""
+        """Notes that another node owns the shard, since that tenure."""
         each = self._shards[shard]
         if tenure > each.tenure and each.phase is ShardPhase.RELEASED:
             self._handle(now, each, Input.WAITED)
             self._start(now)
 
     def offered(self, shard: int) -> None:
-        """Its former owner has given the shard up for us. Where the placement has not told us yet, it soon will."""
+        """Asks at once for a wanted shard that its owner has released for us. If it is not wanted yet, it soon will
+        be."""
         if self._shards[shard].phase is ShardPhase.WANTED:
             self._effects.append(AskNow(shard))
 
@@ -334,7 +334,7 @@ class Handoffs:
         self._offer(now, each)
 
     def _offer(self, now: float, each: _Holding) -> None:
-        """Who should have it may not know that it is free."""
+        """Tells the next owner that the shard is free."""
         assert each.placed is not None
         self._effects.append(Offer(each.shard, each.placed))
 

@@ -52,7 +52,7 @@ class Inbox:
         self._closed = False
 
     def start(self) -> None:
-        """From now on whatever is posted is taken in."""
+        """Starts taking in what is posted."""
         self._store.watch_inbox(self.look)
         self.look()
 
@@ -62,7 +62,7 @@ class Inbox:
             self._timer.cancel()
 
     def look(self) -> None:
-        """There may be something: looks at once, or again after the look that is under way."""
+        """Looks for posted commands: at once, or again after the look that is under way."""
         self._wait_s = 0.0
         self._begin()
 

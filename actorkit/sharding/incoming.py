@@ -32,9 +32,9 @@ __all__ = ["Incoming"]
 _SMALL_BYTES: Final = 1_000
 """A reply of this size is always sent: saying that it finds no room would take as much."""
 _FILL: Final = {"query": 0.5, "command": 4.0}
-"""How far larger replies may fill what waits for their node, in times of its bounds. A query's leave room for others;
-one that does not fit is made again when it is wanted. What a command has answered exists only there and in the journal,
-so it waits."""
+"""The limit up to which larger replies may fill the queue to their node, in multiples of its bounds. A query's replies
+leave room for others; one that does not fit is made again when it is wanted. What a command has answered exists only
+there and in the journal, so it waits."""
 
 
 class Incoming:
@@ -55,14 +55,14 @@ class Incoming:
         self._accepts = accepts
         self._remoting = remoting
         self._taken: dict[str, dict[int, Call[Any]]] = {}
-        """By sender and number: calls that were taken and have not ended."""
+        """Calls that were taken and have not ended, by sender and number."""
         self._returns: dict[str, list[tuple[int, bool]]] = {}
-        """By sender: what goes back at the end of this turn of the loop, and whether it may be stored."""
+        """Calls to return after this turn of the loop, by sender: each one's number, and whether it may be stored."""
         self.received = 0
-        """For metrics: calls that other nodes have sent, each time that they did."""
+        """Count of calls received from other nodes, repetitions included."""
 
     def call(self, sender: str, message: RemoteCall) -> None:
-        """A call has come from the region at that address."""
+        """Takes a call from the region at that address."""
         self.received += 1
         pid = PersistenceId(message.entity_type, message.entity_id)
         try:
@@ -92,13 +92,13 @@ class Incoming:
         self._region.enter(call)
 
     def disconnected(self, sender: str) -> None:
-        """Its calls come again, with another number: those that have not begun must not overtake others then."""
+        """Withdraws the sender's calls that have not begun: they come again, and must not overtake others then."""
         for call in self._taken.pop(sender, {}).values():
             if call.progress == "queued":
                 call.withdraw()
 
     def _ended(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
-        """The call has ended here: its caller is told how, unless it goes on elsewhere."""
+        """Replies to the sender of a call that has ended, unless it goes on elsewhere."""
         taken = self._taken.get(sender)
         if taken is not None:
             taken.pop(number, None)
@@ -148,7 +148,7 @@ class Incoming:
         self._remoting.send(sender, message, inf)
 
     def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:
-        """The call goes back, with the others of this turn of the loop: its sender puts them in order."""
+        """Returns a call to its sender, with the others of this turn of the loop; the sender puts them in order."""
         call.withdraw()
         if not self._returns:
             asyncio.get_running_loop().call_soon(self._send_returns)

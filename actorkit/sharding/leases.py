@@ -29,13 +29,13 @@ _BACKOFF_FIRST_S = 0.05
 _BACKOFF_MAX_S = 1.0
 _AT_ONCE = 16
 _DOUBTFUL_S = 30.0
-"""For so long after a failure a request may still be carried out."""
+"""The time after a failure during which the request may still be carried out."""
 _SAY_AGAIN_S = 60.0
 """The interval at which it is said again that shards are waited for, while they are the same owners'."""
 
 
 class LocalMember(Protocol):
-    """This node among the others, as ``Cluster`` has it."""
+    """The membership of this node, as ``Cluster`` has it."""
 
     @property
     def owner(self) -> str:
@@ -83,7 +83,7 @@ class Leases:
         """The epochs of shards that were given up, of which the store has not been told."""
         self._giving_up = asyncio.Lock()
         self._doubtful_until_s = float("-inf")
-        """By the loop's time: until then the store may have carried out what it has not answered."""
+        """The loop's time until which the store may still carry out a request that it has not answered."""
         self._task: asyncio.Task[None] | None = None
         self.held_by: dict[int, str] = {}
         """Wanted shards that another member has, and which."""
@@ -104,7 +104,7 @@ class Leases:
         await self.release([*self._held.values(), *self._wanted.values()])
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """A task without which shards would have no owner any more has ended: it must not have crashed."""
+        """Reports a crash of the task as fatal: without it, shards would have no owner."""
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("leases.crashed", task=task.get_name(), exc_info=error)
             self._fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
@@ -115,12 +115,12 @@ class Leases:
         self._wake.set()
 
     def unwant(self, shard: Shard) -> None:
-        """It is not to be acquired any more. A request on its way that acquires it all the same is undone."""
+        """Stops acquiring a shard. A request on its way that acquires it all the same is undone."""
         self._wanted.pop(shard.shard, None)
         self.held_by.pop(shard.shard, None)
 
     def ask_now(self) -> None:
-        """Something has changed: what is wanted may be free now."""
+        """Asks at once for the wanted shards, which may be free now."""
         if self._wanted:
             self._wake.set()
 
@@ -138,8 +138,8 @@ class Leases:
         await self._give_up(epochs)
 
     async def _give_up(self, epochs: dict[int, int]) -> None:
-        """One request at a time: what is given up meanwhile gathers, and goes as one. Whoever finds that his have gone
-        along with somebody else's waits for no other request."""
+        """Releases shards in the store, one request at a time: those given up meanwhile go together in the next. A
+        caller whose shards went with another's request waits for no further one."""
         owner = self._membership.owner
         if not epochs or not owner:
             return
@@ -227,7 +227,7 @@ class Leases:
                 self._retry = asyncio.get_running_loop().call_later(self._settings.acquire_retry_s, self._wake.set)
 
     def _say_who_is_waited_for(self) -> None:
-        """One line when somebody comes to be waited for, and one now and then while that lasts."""
+        """Logs the owners that are waited for: when there is a new one, and now and then while the wait lasts."""
         owners = set(self.held_by.values())
         now_s = asyncio.get_running_loop().time()
         if not owners <= self._said_owners or (owners and now_s >= self._say_again_s):
@@ -243,13 +243,13 @@ class Leases:
     # -------------------------------------------------------------------------------------------- told by membership
 
     def confirmed(self) -> None:
-        """This node is a member for longer, and everything that it has is its own."""
+        """Notes that this node's membership was renewed, so that its shards are still its own."""
         self._settle()
         if self._wanted or asyncio.get_running_loop().time() < self._doubtful_until_s:
             self._wake.set()
 
     def excluded(self) -> None:
-        """This node was no member any more: others may have everything that it had."""
+        """Marks all shards as lost: this node was excluded, so others may own them."""
         for shard in list(self._held.values()):
             del self._held[shard.shard]
             self._lose(shard)

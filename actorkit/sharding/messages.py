@@ -69,10 +69,10 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """A call on its way to the owner of its shard."""
 
     number: _Count
-    """Of this sending, given by the sender; the answer names it."""
+    """The number of this sending, given by the sender; the answer names it."""
     shard: _Count
     tenure: _Count
-    """The one that it is meant for: under another one it is returned."""
+    """The tenure that it is meant for: under another one it is returned."""
     entity_type: str
     entity_id: _EntityId
     handler: str
@@ -88,9 +88,9 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     age_s: _Seconds = 0.0
     """The time since its caller has begun it: no earlier attempt is older."""
     digest: bytes = b""
-    """Of what it means, where a release that does not know all of it may find that the rest means the same."""
+    """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
     driver: tuple[_Count, _Count] | None = None
-    """Of a step of a workflow: the shard of its run, and the epoch since which the sender has had that."""
+    """The shard of the run whose step this is, if any, and the epoch since which the sender has owned it."""
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -103,7 +103,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     limit: int = 0
     retry_after_s: float = 0.0
     details: bytes = b""
-    """Of a refusal: all of it, as it is stored."""
+    """The whole refusal as it is stored, if the error is one."""
 
     def error(self) -> CallError:
         """The error as it was raised. A kind that is not known here may mean anything."""
@@ -136,17 +136,17 @@ class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
     numbers: tuple[_Count, ...]
     acted: tuple[_Count, ...] = ()
-    """Those of them that may have been stored: they go out as a further attempt."""
+    """The numbers of the calls that may have been stored: they go out as a further attempt."""
 
 
 class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shards-owned"):
-    """To everybody: these shards are owned by the sender, and take calls of these tenures."""
+    """Tells all nodes that the sender owns these shards, and takes calls under these tenures."""
 
     shards: dict[_Count, _Count]
 
 
 class ShardReleased(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-released"):
-    """To the next owner: the shard is free, so acquire it at once."""
+    """Tells the next owner that the shard is free to be acquired at once."""
 
     shard: _Count
 

@@ -1,15 +1,15 @@
 """Placement: which node should own which shard, the same on every node that sees the same members.
 
 Every member stands at many points of a ring (virtual nodes), every shard at one; a shard goes to the first member that
-follows its point and still has room. Room is a little more than the member's fair share, so that no node is
-given much more than another, and when a node comes or goes, little else moves (consistent hashing: Karger et al., 1997;
-with bounded loads: Mirrokni, Thorup and Zadimoghaddam, 2018).
+follows its point and still has room. Room is a little more than the member's fair share, so that no node is given much
+more than another, and when a node comes or goes, little else moves (consistent hashing: Karger et al., 1997; with
+bounded loads: Mirrokni, Thorup and Zadimoghaddam, 2018).
 
 Points depend on names alone: a node that is started again under its name gets its shards back.
 
 The shell calls ``place`` whenever the members that may own shards have changed, and gives the result to ``Handoffs``
-(what this node is to take and to give away). A placement is only a wish: the
-lease in the store says who owns a shard, so that nodes with different views do no harm.
+(what this node is to take and to give away). A placement is only a wish: the lease in the store says who owns a shard,
+so that nodes with different views do no harm.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Region (a shell): where calls come in, and which way they take.
 
-A call is given its id here, once. While its shard has no owner that takes calls, it
-waits, within bounds and its deadline. A call for an entity that is in memory is handled in the turn of the loop in
-which it comes.
+A call is given its id here, once. While its shard has no owner that takes calls, it waits, within bounds and its
+deadline. A call for an entity that is in memory is handled in the turn of the loop in which it comes.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ class Sharing(Protocol):
     """Decides which shards this node owns."""
 
     def acquired(self, shard: Shard) -> None:
-        """It is owned here, perhaps only under a newer epoch than before."""
+        """Notes that the shard is owned here, perhaps only under a newer epoch than before."""
         ...
 
     def lost(self, shard: Shard) -> None:
-        """Another node has, or may have it: whatever is in memory is to be evicted."""
+        """Evicts a shard that another node owns, or may own."""
         ...
 
 
@@ -79,7 +78,7 @@ class Region:
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
         self.is_stopping = False
-        """Stopping has begun: only what is in progress is brought to its end."""
+        """True once stopping has begun: only what is in progress is brought to its end."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._router: Router
         self._sharing: Sharing
@@ -131,7 +130,7 @@ class Region:
         await self.leases.stop()
 
     def give_up(self, why: str) -> None:
-        """From now on no call is taken, and all that wait end at once, with what can be said honestly."""
+        """Stops taking calls, and ends all that wait at once, as ``Call.give_up`` does."""
         self.is_stopping = True
         for call in self._deadlines.pending():
             if isinstance(call, Call):
@@ -152,7 +151,7 @@ class Region:
     # --------------------------------------------------------------------------------------------------------- types
 
     def register(self, cls: type[Any]) -> EntityType:
-        """The declaration of a class, known from now on.
+        """Registers a class, and returns its declaration.
 
         Raises ``DeclarationError`` for a second class of its name, ``EventMismatch`` where stored events do not fit it.
         """
@@ -198,7 +197,7 @@ class Region:
 
     @property
     def served_shards(self) -> list[Shard]:
-        """Those whose calls are taken here."""
+        """The shards whose calls are taken here."""
         return [shard for shard in self._by_number.values() if shard.direct]
 
     def idle(self, shard: int) -> bool:
@@ -215,7 +214,7 @@ class Region:
 
     @property
     def buffered(self) -> int:
-        """For metrics: calls that wait for their shards to be ready."""
+        """The number of calls that wait for their shards to be ready."""
         return sum(len(shard.waiting) for shard in self._by_number.values())
 
     @property
@@ -226,7 +225,7 @@ class Region:
     # --------------------------------------------------------------------------------------------------- other nodes
 
     def share(self, router: Router, sharing: Sharing) -> None:
-        """Before any call: who takes calls to where they belong, and who decides what is owned here."""
+        """Sets what routes calls and what decides which shards are owned here. Called before the first call."""
         self._router = router
         self._pipelines = router.pipelines
         self._sharing = sharing
@@ -328,8 +327,7 @@ class Region:
         return shard
 
     def evict(self, shard: Shard) -> None:
-        """Nothing in memory of the shard counts any more: its entities leave, and whatever has no answer is routed
-        anew."""
+        """Drops the shard's entities from memory, and routes their unanswered calls anew."""
         self.evicted(shard)
         calls = [*self.memory.drop(shard), *shard.waiting]
         shard.waiting.clear()
@@ -354,7 +352,7 @@ class Region:
         self.served(shard)
 
     def _lost(self, shard: Shard) -> None:
-        """Another owner has it, or may have it."""
+        """Reports a shard that another node owns, or may own."""
         self._sharing.lost(shard)
 
     def _flush(self, shard: Shard) -> None:

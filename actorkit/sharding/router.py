@@ -53,10 +53,10 @@ class Router:
         """The time when the timer is due."""
         self._carrying_out = False
         self.sent = 0
-        """For metrics: calls that were sent to other nodes, each time that they were."""
+        """Count of calls sent to other nodes, repetitions included."""
 
     def close(self) -> None:
-        """Nothing is sent any more; what is held back is ended."""
+        """Stops sending, and ends the calls that are held back."""
         if self._timer is not None:
             self._timer.cancel()
         for call in self._routing.give_up():
@@ -69,7 +69,7 @@ class Router:
 
     @property
     def pending(self) -> int:
-        """For metrics: calls that are held back, or sent and not answered."""
+        """The number of calls that are held back, or sent and not answered."""
         return self._routing.count
 
     def owner(self, shard: int) -> str | None:
@@ -83,7 +83,7 @@ class Router:
         self._carry_out()
 
     def members(self, addresses: Collection[str], *, has_owners: bool) -> None:
-        """The addresses of everybody who lives, and whether any of them may own shards."""
+        """Takes the addresses of all living members, and whether any of them may own shards."""
         self._routing.members(self._loop.time(), addresses, has_owners=has_owners)
         self._carry_out()
 
@@ -95,7 +95,7 @@ class Router:
         self._routing.released(shard)
 
     def told(self, address: str, shards: Iterable[tuple[int, int]]) -> None:
-        """A node owns these shards, each since that tenure."""
+        """Notes that a node owns these shards, each since that tenure."""
         self._routing.told(address, shards)
         self._carry_out()
 

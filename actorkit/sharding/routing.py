@@ -56,9 +56,9 @@ from actorkit.sharding.settings import ShardingSettings
 __all__ = ["Deliver", "Effect", "Fail", "ReadOwners", "Routing", "SendCall"]
 
 _TRY_EVERY_S: Final = 0.25
-"""How often what is held back is looked at, beside everything that says that it may go on."""
+"""The interval at which held calls are tried again, besides the inputs that let them go on."""
 _PURGE_EVERY_S: Final = 0.1
-"""Looking for calls that have ended takes as long as there are calls: not done for every call that finds no room."""
+"""The least time between two searches for ended calls, each of which looks at all that are held back."""
 _NUMBER_BYTES: Final = 6
 _NO_OWNERS: Final = "no node of the cluster owns shards, as all have owns=False: start one that does"
 _by_order = attrgetter("order")
@@ -116,15 +116,15 @@ class _ShardRoute:
 
     def __init__(self) -> None:
         self.here = False
-        """It is owned by this node, which knows best."""
+        """True if this node owns the shard, whatever others say."""
         self.owner: str | None = None
         """The node that has said last that it owns the shard; ``None``: it is gone."""
         self.tenure = 0
-        """The newest of which an owner has told."""
+        """The newest tenure that an owner has announced."""
         self.refuses = False
-        """The owner has returned a call of its own tenure, as one that stops does: it is tried again later."""
+        """True if the owner has returned a call of its own tenure, as one that stops does: it is tried again later."""
         self.pipelines: dict[PersistenceId, _Pipeline] = {}
-        """Of entities of which calls are held back."""
+        """The pipelines that hold calls back."""
         self.held = 0
 
 
@@ -137,11 +137,11 @@ class Routing:
         self._shards = [_ShardRoute() for _ in range(shards)]
         self._connected: set[str] = set()
         self._has_owners = True
-        """False: all that live only ask."""
+        """False if no living member may own shards."""
         self.pipelines: dict[PersistenceId, _Pipeline] = {}
-        """Of entities of which calls are on their way, which a new one must not overtake."""
+        """The pipeline of each entity with calls on their way, which a new one must not overtake."""
         self._out: dict[str, dict[int, Call[Any]]] = {}
-        """By node and number, in the order of sending."""
+        """The calls that are out, by node and number, in the order of sending."""
         # A node that was started again must not take answers to its predecessor for its own.
         self._numbers = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
         self._count = 0
@@ -175,7 +175,7 @@ class Routing:
     # --------------------------------------------------------------------------------------------------------- calls
 
     def submit(self, now: float, call: Call[Any], number: int) -> None:
-        """A call is to go to its entity, which is in the shard of that number."""
+        """Routes a call to its entity, which is in the shard of that number."""
         shard, pipeline = self._shards[number], self.pipelines.get(call.pid)
         if shard.here and pipeline is None:
             self._effects.append(Deliver(call))
@@ -195,7 +195,7 @@ class Routing:
             self._send(pipeline, call, owner, shard.tenure)
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
-        """The node has answered that sending; the call that is ended by it, unless the answer is an old one."""
+        """Takes a node's answer to a sending, and returns the call that it ends; ``None`` for an old answer."""
         call = self._out.get(node, {}).pop(number, None)
         if call is not None:
             pipeline = self.pipelines[call.pid]
@@ -205,7 +205,7 @@ class Routing:
         return call
 
     def returned(self, now: float, node: str, numbers: Iterable[int], acted: Collection[int] = ()) -> None:
-        """The node has sent calls back, as ``RemoteReturn`` has it."""
+        """Takes back the calls that a node has returned in a ``RemoteReturn``."""
         out = self._out.get(node, {})
         pipelines: dict[_Pipeline, None] = {}
         for number in numbers:
@@ -220,7 +220,7 @@ class Routing:
             self._go_on(pipeline)
 
     def give_up(self) -> list[Call[Any]]:
-        """The region stops: the calls that are held back, and will not go out any more."""
+        """Takes out and returns the calls that are held back, when the region stops."""
         held: list[Call[Any]] = []
         for shard in self._shards:
             for pipeline in shard.pipelines.values():
@@ -235,7 +235,7 @@ class Routing:
     # -------------------------------------------------------------------------------------------------------- owners
 
     def told(self, node: str, shards: Iterable[tuple[int, int]]) -> None:
-        """A node owns these shards, each since that tenure. What is said of an earlier one than is known is old."""
+        """Notes that a node owns these shards, each since that tenure; ignores tenures older than the known one."""
         for number, tenure in shards:
             if number >= len(self._shards):
                 continue
@@ -245,28 +245,28 @@ class Routing:
                 self._all_go_on(shard)
 
     def acquired(self, number: int, tenure: int) -> None:
-        """The shard is owned here, and its entities take calls."""
+        """Notes that the shard is owned here, and delivers the calls held back for it."""
         shard = self._shards[number]
         shard.here = True
         shard.owner, shard.tenure, shard.refuses = self._node, max(tenure, shard.tenure), False
         self._all_go_on(shard)
 
     def released(self, number: int) -> None:
-        """The shard is not owned here any more."""
+        """Notes that the shard is not owned here any more."""
         shard = self._shards[number]
         shard.here = False
         if shard.owner == self._node:
             shard.owner = None
 
     def connected(self, node: str) -> None:
-        """There is a connection to the node."""
+        """Notes a connection to the node, and sends the calls held back for it."""
         self._connected.add(node)
         for shard in self._shards:
             if shard.owner == node and shard.held:
                 self._all_go_on(shard)
 
     def disconnected(self, now: float, node: str) -> None:
-        """Nothing more will be heard of what was sent to that node: its calls go out again, as a further attempt.
+        """Takes back the calls that are out at a disconnected node: they go out again, as a further attempt.
 
         There is no connection to ourselves; that none can be made says nothing.
         """
@@ -278,7 +278,7 @@ class Routing:
             self._go_on(pipeline)
 
     def members(self, now: float, addresses: Collection[str], *, has_owners: bool) -> None:
-        """All that live, those that are leaving included, and whether any of them may own shards.
+        """Takes the addresses of all living members, leaving ones included, and whether any of them may own shards.
 
         What is out at somebody who is no member any more is as good as lost.
         """
@@ -309,7 +309,7 @@ class Routing:
     # -------------------------------------------------------------------------------------------------------- inside
 
     def _way(self, shard: _ShardRoute) -> str | None:
-        """Where calls of the shard can go now."""
+        """Returns the node to which calls of the shard can go now, if any."""
         if shard.here:
             return self._node
         return shard.owner if shard.owner in self._connected and not shard.refuses else None
@@ -339,7 +339,7 @@ class Routing:
         self._held += 1
 
     def _take_back(self, now: float, call: Call[Any], *, again: bool) -> _Pipeline:
-        """It was out, and is not any more."""
+        """Takes back a call that was out, and holds it unless it has ended."""
         pipeline = self.pipelines[call.pid]
         pipeline.out -= 1
         if call.queue_again(executed_perhaps=again):
@@ -386,7 +386,7 @@ class Routing:
                     self._effects.append(Fail(call, Unavailable(str(call.pid), _NO_OWNERS)))
 
     def _makes_room(self, now: float, call: Call[Any], number: int) -> bool:
-        """Calls that have ended only take up room. Where even that does not help, this one is ended."""
+        """Makes room by dropping calls that have ended. Where that does not help, fails this one and returns false."""
         if now >= self._purge_at_s:
             self._purge_at_s = now + _PURGE_EVERY_S
             for shard in self._shards:

@@ -22,11 +22,11 @@ class Leaseholder(Protocol):
     """Acquires and confirms leases for all shards of the process."""
 
     def want(self, shard: Shard) -> None:
-        """The shard is to be acquired under a new epoch."""
+        """Has the shard acquired under a new epoch."""
         ...
 
     def confirm(self, shard: Shard, epoch: int, decided: Callable[[bool], None]) -> None:
-        """The store is to be asked whether the shard is still ours under this epoch."""
+        """Asks the store whether the shard is still ours under this epoch."""
         ...
 
 
@@ -51,19 +51,19 @@ class Shard:
         """``valid()`` says whether this node surely is a member."""
         self.shard = shard
         self.epoch: int = 0
-        """Under which it is owned here; 0: it is not."""
+        """The epoch under which it is owned here; 0: it is not."""
         self.unbroken_since = 0
         """The epoch since which nobody else can have owned it, and everything of it in memory counts."""
         self.ready = False
         """True if it is owned; not while its epoch is being raised."""
         self.draining = False
-        """It is being handed off: what was begun comes to its end, and no more is begun."""
+        """True during a hand-off: what was begun comes to its end, and no more is begun."""
         self.direct = False
         """True if its entities take calls: it is ready, and not draining."""
         self.waiting: deque[Call[Any]] = deque()
         """Calls that came while its entities took none, in order."""
         self.doubtful = False
-        """Its epoch was raised, and its entities may not have found out yet what is stored of what they had sent."""
+        """True after its epoch was raised, while its entities may not know yet which of their appends are stored."""
         self._leaseholder = leaseholder
         self._valid = valid
         self._doubts: list[asyncio.Future[bool]] = []
@@ -78,7 +78,8 @@ class Shard:
     # ---------------------------------------------------------------------------------------------- told by the store
 
     def acquired(self, epoch: int) -> bool:
-        """The store has given us the shard. Returns whether we only have a newer epoch: then memory still counts."""
+        """Takes the epoch that the store has given. Returns true if ownership was unbroken: then memory still
+        counts."""
         unbroken = self.epoch != 0 and epoch == self.epoch + 1
         self.epoch = epoch
         if not unbroken:
@@ -88,7 +89,7 @@ class Shard:
         return unbroken
 
     def lost(self) -> None:
-        """It was given up, or somebody else has it: nothing of it in memory counts, even if we have it again."""
+        """Marks the shard as not owned: nothing of it in memory counts, even if we have it again."""
         self.epoch = 0
         self.ready = self.direct = self.draining = False
         self._settle_doubts(owned=False)
