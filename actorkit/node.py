@@ -508,7 +508,7 @@ class ActorSystem:
 
 @contextmanager
 def _listening(address: str, purpose: str) -> Generator[None]:
-    """Adds the address to an error of the operating system."""
+    """Raises an ``OSError`` as a ``ConfigurationError`` that names the address."""
     try:
         yield
     except OSError as error:

@@ -288,7 +288,7 @@ class Entities:
         entity.leave()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:
-        """Drops the entities of a shard that another node may write, and returns their unanswered calls.
+        """Drops the entities of a shard that another node may write, or may have written.
 
         Returns the calls that have no answer; they are the caller's to look after.
         """
