@@ -182,7 +182,7 @@ class Lives:
         )
         await system.start()
         self._systems.append(system)
-        system.runner.begin_function = self._begin_function
+        system.runner.services.begin_function = self._begin_function
         self._changed = asyncio.Event()
         if not self._has_begun:
             if story.before is not None:

@@ -9,21 +9,27 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import nullcontext
+from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
 from traceback import extract_tb
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 
+from actorkit.clock import Clock
 from actorkit.errors import CallError, EventError, IdempotencyKeyReused, JournalError, Rejected, StepFailed
 from actorkit.ids import PersistenceId, Trace
+from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import check_size
+from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.ends import Ends
 from actorkit.workflow.execution import (
     BodyRefused,
     Ending,
@@ -58,16 +64,15 @@ from actorkit.workflow.outcomes import (
 )
 from actorkit.workflow.parts import Tail
 from actorkit.workflow.run import Run
+from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.steps import publisher, under_key
 
-if TYPE_CHECKING:
-    from actorkit.workflow.declaration import Workflow
-    from actorkit.workflow.runner import Runner
-
-__all__ = ["Drive"]
+__all__ = ["AGAIN_S", "Drive", "DriveServices"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
+AGAIN_S: Final = 0.1
+"""The pause before a run is taken up again, or a failed read is repeated."""
 _UNSAVED_MAX: Final = 64
 """Outcomes that are not stored although they could be: so many steps at most are asked for again after a crash."""
 _UNSTORED_MAX: Final = 128
@@ -90,11 +95,33 @@ _handlers: Final = entity_type_of(RunHistory).handlers
 _codec: Final = entity_type_of(RunHistory).codec
 
 
+@dataclass(slots=True, kw_only=True)
+class DriveServices:
+    """The services that all drives of a process share. The runner supplies them."""
+
+    loop: asyncio.AbstractEventLoop
+    region: Region
+    store: Store
+    ends: Ends
+    clock: Clock
+    settings: WorkflowSettings
+    functions: asyncio.Semaphore
+    begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
+    """Begins a function marked with ``@step``, of that name; a test may look on."""
+    begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    take_up_again: Callable[[str, float, int], None]
+    """Goes on with a run from its journal: its stream, the delay in seconds, and ``hears_after``."""
+    left: Callable[[str], None]
+    """Called with the stream of a run that is not under way here any more."""
+
+
 class Drive:
     """One run under way."""
 
-    def __init__(self, runner: Runner, pid: PersistenceId, shard: Shard, workflow: Workflow[Any, Any]) -> None:
-        self._runner = runner
+    def __init__(
+        self, services: DriveServices, pid: PersistenceId, shard: Shard, workflow: Workflow[Any, Any], tail: Tail
+    ) -> None:
+        self._services = services
         self._pid = pid
         self._stream = str(pid)
         self.shard = shard
@@ -132,7 +159,7 @@ class Drive:
         self._commit_stored = False
         self._leaving = False
         """The last save of this drive is on its way."""
-        self.tail = Tail(0, f"{shard.unbroken_since}.{runner.begun}", partial(runner.listening.changed, self._stream))
+        self.tail = tail
         """The parts that it has published and not stored."""
         self._said = 0
         """The number of parts that the body has published and the history knows."""
@@ -149,10 +176,10 @@ class Drive:
         """Runs the body from its beginning, or from the journal."""
         if began is None:
             self._hears_after = hears_after
-            self._runner.begin_task(self._take_up())
+            self._services.begin_task(self._take_up())
         else:
             # Not in the turn in which the history learns that it has begun: what the body does is no matter of that.
-            self._runner.loop.call_soon(self._begin, began)
+            self._services.loop.call_soon(self._begin, began)
 
     def _begin(self, began: Began) -> None:
         if self._closed:
@@ -177,7 +204,7 @@ class Drive:
         if self._began_at:
             self._execution.close()
         self.tail.changed()
-        self._runner.left(self._stream)
+        self._services.left(self._stream)
 
     def start_over(self, hears_after: int = _NEVER) -> None:
         """Goes on from the journal, if the run is still for this node; its shard may have gone, and come again."""
@@ -187,7 +214,7 @@ class Drive:
                 # It begins again, here or elsewhere, and is not to run twice at the same time.
                 if function is not asyncio.current_task():
                     function.cancel()
-            self._runner.take_up_again(self._stream, hears_after=hears_after)
+            self._services.take_up_again(self._stream, AGAIN_S, hears_after)
 
     @property
     def _is_lost(self) -> bool:
@@ -253,7 +280,7 @@ class Drive:
         """The beginning of the history, and all outcomes since."""
         after, data = situation.began_at - 1, b""
         while after < situation.version:
-            page = await self._runner.store.read_events(self._stream, after=after, limit=_PAGE_EVENTS)
+            page = await self._services.store.read_events(self._stream, after=after, limit=_PAGE_EVENTS)
             after = page.sequences[-1]
             for kind, payload in zip(page.kinds, page.payloads, strict=True):
                 event = _codec.decode(*kind, payload)
@@ -268,7 +295,7 @@ class Drive:
 
     def _run(self, began: Began, *, cancelled: bool) -> None:
         self._began_at = began.at
-        execution = self._execution = Execution(self._stream, began.now_us, self._runner.ends)
+        execution = self._execution = Execution(self._stream, began.now_us, self._services.ends)
         try:
             body = self._workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
         except TypeError as error:
@@ -356,7 +383,7 @@ class Drive:
                     continue
             self._signals.remove(signal)
             self._hear(signal)
-            now_us = self._runner.clock.wall_us()
+            now_us = self._services.clock.wall_us()
             if step is None:
                 return StepOutcome(CANCELLED, 1, b"", now_us)
             return StepOutcome(step.name, step.number, step.digest, now_us, signal.value)
@@ -397,7 +424,7 @@ class Drive:
         if next_us is None and not waits:
             self._hold("it waits for something that never comes: neither a step nor a signal nor a time")
             return
-        if next_us is not None and next_us - self._runner.clock.wall_us() < self._runner.settings.linger_s * 1e6:
+        if next_us is not None and next_us - self._services.clock.wall_us() < self._services.settings.linger_s * 1e6:
             self._save()
             self._set_timer()
             return
@@ -410,12 +437,12 @@ class Drive:
             self._timer.cancel()
             self._timer = None
         if next_us is not None and not self._closed:
-            delay_s = (next_us - self._runner.clock.wall_us()) / 1e6
-            self._timer = self._runner.loop.call_later(min(max(delay_s, 0.0), _TIMER_MAX_S), self._time_passes)
+            delay_s = (next_us - self._services.clock.wall_us()) / 1e6
+            self._timer = self._services.loop.call_later(min(max(delay_s, 0.0), _TIMER_MAX_S), self._time_passes)
 
     def _time_passes(self) -> None:
         self._timer = None
-        now_us, next_us = self._runner.clock.wall_us(), self._execution.loop.next_timer_us
+        now_us, next_us = self._services.clock.wall_us(), self._execution.loop.next_timer_us
         if next_us is not None and next_us <= now_us:
             self._tell(StepOutcome(TIME, 0, b"", now_us))
         self._go_on()
@@ -448,22 +475,22 @@ class Drive:
         if self._is_lost:
             self.start_over()
             return
-        runner, asked = self._runner, step.work
+        services, asked = self._services, step.work
         assert isinstance(asked, Call)
         if not self.shard.lease_is_valid():
             # Another node may run this by now.
-            runner.loop.call_later(runner.settings.retry_first_s, self._call, step, tries)
+            services.loop.call_later(services.settings.retry_first_s, self._call, step, tries)
             return
         is_command = step.is_command
         key = self._key_of(step) if is_command else None
-        deadline_s = asked.deadline_s or runner.settings.call_deadline_s
-        call: Call[Any] = Call(runner.region, asked.pid, asked.handler, asked.args, key, deadline_s)
+        deadline_s = asked.deadline_s or services.settings.call_deadline_s
+        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s)
         call.trace = Trace(self._stream, self._stream)
         if is_command:
             call.driver = self._driver
             if tries or self._execution.told < self._surely_new:
                 call.attempt = 2
-        runner.region.begin(call).add_done_callback(partial(self._answered, step, tries))
+        services.region.begin(call).add_done_callback(partial(self._answered, step, tries))
 
     def _answered(self, step: Step[Any], tries: int, answer: asyncio.Future[Any]) -> None:
         error = None if answer.cancelled() else answer.exception()
@@ -484,21 +511,21 @@ class Drive:
 
     def _ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
         self._under_way -= 1
-        now_us = self._runner.clock.wall_us()
+        now_us = self._services.clock.wall_us()
         self._tell(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
         self._go_on()
 
     def _try_again(self, step: Step[Any], tries: int, error: BaseException | None, again: Callable[[], None]) -> None:
         """Something technical went wrong: that is no outcome."""
-        settings = self._runner.settings
+        settings = self._services.settings
         delay_s = min(settings.retry_first_s * 2.0 ** min(tries - 1, 30), settings.retry_max_s)
         if tries >= _SHOWN_TRIES:
             _log.warning("workflow.step_retried", run=self._stream, step=step.key, tries=tries, why=str(error))
             self._save(step=step.label, tries=tries, why=f"{type(error).__name__}: {error}"[:_TEXT_MAX_CHARS])
-        self._runner.loop.call_later(delay_s, again)
+        self._services.loop.call_later(delay_s, again)
 
     def _begin_function(self, step: Step[Any], work: FunctionCall, tries: int = 0) -> None:
-        task = self._runner.begin_task(self._run_function(step, work, tries))
+        task = self._services.begin_task(self._run_function(step, work, tries))
         self._functions.add(task)
         task.add_done_callback(self._functions.discard)
 
@@ -507,12 +534,12 @@ class Drive:
         under_key.set(partial(self._key_of, step))
         publisher.set(partial(self.tail.publish, step.key))
         reply = refusal = b""
-        async with nullcontext() if work.only_waits else self._runner.functions:
+        async with nullcontext() if work.only_waits else self._services.functions:
             if self._closed or self._is_lost:
                 self.start_over()
                 return
             try:
-                function = self._runner.begin_function(step.name, work)
+                function = self._services.begin_function(step.name, work)
                 result = await (function if work.timeout_s is None else _within(work.timeout_s, function))
                 reply, _ = step.reply.store(result, f"the result of {step.name}")
             except Rejected as refused:
@@ -527,7 +554,7 @@ class Drive:
                 why = f"{step.name} has failed {tries} times, at last with {type(error).__name__}: {error}"
                 refusal = refusal_as_stored(StepFailed(why[:_TEXT_MAX_CHARS]))
         # The body has tasks of its own, which are not to run within this one.
-        self._runner.loop.call_soon(self._function_ended, step, reply, refusal)
+        self._services.loop.call_soon(self._function_ended, step, reply, refusal)
 
     def _function_ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
         if not self._closed:
@@ -537,7 +564,7 @@ class Drive:
     # ------------------------------------------------------------------------------------------------------ the history
 
     def _call_history(self, name: str, *args: Any) -> asyncio.Future[Any]:
-        region = self._runner.region
+        region = self._services.region
         return region.begin(Call(region, self._pid, _handlers[name], args))
 
     def _save(self, *, phase: str = Phase.RUNNING, **more: Any) -> None:
@@ -551,7 +578,7 @@ class Drive:
         is_news = bool(outcomes or parts or more or committed)
         if not is_news and phase == Phase.RUNNING and waits == self._saved_waits:
             return
-        if self._sent + len(outcomes) > self._runner.settings.outcomes_max and phase == Phase.RUNNING:
+        if self._sent + len(outcomes) > self._services.settings.outcomes_max and phase == Phase.RUNNING:
             phase, more = Phase.HELD, {"why": "its history has grown too long: use run.again(...) to begin a new one"}
             self._leaving = True
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
@@ -582,7 +609,7 @@ class Drive:
         self._chain = chained(self._chain, encoded)
         self._committed, self._saved_waits, self._said = execution.committed, waits, execution.said
         self._unsaved, self._unsaved_bytes, self._heard = [], 0, []
-        region = self._runner.region
+        region = self._services.region
         call: Call[bool] = Call(region, self._pid, _handlers["advance"], (advance,))
         # It is for the history to refuse where another node runs the body by now: what it does rests on what is stored.
         call.driver = self._driver
@@ -614,7 +641,7 @@ class Drive:
         elif count == self._sent:
             self.close()
             if answer.result() or self._has_signals:
-                self._runner.take_up_again(self._stream, 0)
+                self._services.take_up_again(self._stream, 0, _NEVER)
 
     def _end(self, ending: Ending) -> None:
         """The body has ended."""

@@ -8,7 +8,8 @@ whoever serves the history does, and the history stores what only one of them pr
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final
 
 import structlog
@@ -21,9 +22,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
-from actorkit.workflow.drive import Drive
+from actorkit.workflow.drive import AGAIN_S, Drive, DriveServices
 from actorkit.workflow.ends import Ends
-from actorkit.workflow.execution import FunctionCall
 from actorkit.workflow.history import Began, Ended, Phase, RunHistory, Signalled
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Tail
@@ -34,7 +34,6 @@ __all__ = ["Runner"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _PAGE: Final = 1_000
-_AGAIN_S: Final = 0.1
 _LOOK_AROUND_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
 _codec: Final = entity_type_of(RunHistory).codec
@@ -61,12 +60,21 @@ class Runner:
         listening.source = self
         self.begun = 0
         """The number of drives that there have been."""
-        self.clock = clock
         self.settings = settings
         self.loop = asyncio.get_running_loop()
-        self.functions = asyncio.Semaphore(settings.functions_max)
-        self.begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]] = _begin_function
-        """Begins a function marked with ``@step``, of that name; a test may look on."""
+        self.services = DriveServices(
+            loop=self.loop,
+            region=region,
+            store=store,
+            ends=ends,
+            clock=clock,
+            settings=settings,
+            functions=asyncio.Semaphore(settings.functions_max),
+            begin_function=lambda _, call: call.begin(),
+            begin_task=self.begin_task,
+            take_up_again=self.take_up_again,
+            left=self.left,
+        )
         self._drives: dict[str, Drive] = {}
         self._unread: dict[int, None] = {}
         """Shards whose active runs have not been looked for."""
@@ -163,7 +171,7 @@ class Runner:
         if not shard.direct:
             if shard.epoch:
                 # It is being handed off, which may yet come to nothing, or its epoch is raised.
-                self.take_up_again(stream, hears_after=hears_after)
+                self.take_up_again(stream, AGAIN_S, hears_after)
             return
         if len(self._drives) >= self.settings.runs_max:
             # It stands in the journal as active, where it is found when there is room.
@@ -176,13 +184,14 @@ class Runner:
             _log.error("workflow.unknown", run=stream, why=str(error))
             return
         self.begun += 1
-        drive = self._drives[stream] = Drive(self, pid, shard, workflow)
+        tail = Tail(0, f"{shard.unbroken_since}.{self.begun}", partial(self.listening.changed, stream))
+        drive = self._drives[stream] = Drive(self.services, pid, shard, workflow, tail)
         if not self._looks_around:
             self._looks_around = True
             self.loop.call_later(_LOOK_AROUND_S, self._look_around)
         drive.begin(began, hears_after)
 
-    def take_up_again(self, stream: str, after_s: float = _AGAIN_S, hears_after: int = 1 << 62) -> None:
+    def take_up_again(self, stream: str, after_s: float, hears_after: int) -> None:
         """Goes on with a run from its journal, in a moment."""
         self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
 
@@ -210,7 +219,7 @@ class Runner:
                     streams = await self.store.active_runs(shards, after=after, limit=_PAGE)
                 except JournalError as error:
                     _log.warning("workflow.nothing_read", why=str(error))
-                    await asyncio.sleep(_AGAIN_S)
+                    await asyncio.sleep(AGAIN_S)
                     continue
                 for stream in streams:
                     await self._wait_for_room()
@@ -223,7 +232,3 @@ class Runner:
         while len(self._drives) >= self.settings.runs_max:
             self._has_room.clear()
             await self._has_room.wait()
-
-
-def _begin_function(_: str, call: FunctionCall) -> Coroutine[Any, Any, Any]:
-    return call.begin()
