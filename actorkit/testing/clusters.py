@@ -230,8 +230,7 @@ class SimulatedClusters:
         world = self._world
         if world.nodes:
             raise RuntimeError("a test has one simulated cluster: give it as many nodes as you need")
-        node = NodeSettings(entities=entities, shards=shards, system=settings)
-        world.nodes.extend(Node(world, f"node-{number}", node) for number in range(1, nodes + 1))
+        world.add_nodes(nodes, NodeSettings(entities=entities, shards=shards, system=settings))
         for each in world.nodes:
             each.start()
         cluster = SimulatedCluster(world)

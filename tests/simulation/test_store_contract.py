@@ -9,10 +9,9 @@ import pytest
 from actorkit.journal.protocols import Store
 from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
 from actorkit.testing.journal_spec import JournalSpec, MakeStore
-from actorkit.testing.simulation.connection import StoreConnection
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream
-from actorkit.testing.simulation.store import SimulatedStore
+from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 
 
 class Place:

@@ -11,7 +11,7 @@ from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
 from actorkit.testing.journal_spec import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
-from actorkit.testing.simulation.connection import StoreConnection
+from actorkit.testing.simulation.store import StoreConnection
 
 
 def loop_now() -> SimulatedLoop:

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from actorkit.testing.simulation.faults import Fault, FaultPlan
-
-if TYPE_CHECKING:
-    from actorkit.testing.simulation.node import Node
-    from actorkit.testing.simulation.world import World
+from actorkit.testing.simulation.machines import Machines
+from actorkit.testing.simulation.node import Node
 
 __all__ = ["INJECTIONS", "Injector"]
 
@@ -24,17 +22,17 @@ _SYNCS = 20
 _FLAP_S = (0.02, 2.0)
 
 
-def _node(world: World, fault: Fault) -> Node:
+def _node(world: Machines, fault: Fault) -> Node:
     return world.node(fault.target) if fault.target else world.nodes[0]
 
 
-def _pairs(world: World, target: str, *, to: bool, back: bool) -> list[tuple[str, str]]:
+def _pairs(world: Machines, target: str, *, to: bool, back: bool) -> list[tuple[str, str]]:
     others = [address for address in world.network.machines if address != target]
     ways = [(other, target) for other in others] if to else []
     return ways + ([(target, other) for other in others] if back else [])
 
 
-def _cut(world: World, fault: Fault, pairs: list[tuple[str, str]]) -> End:
+def _cut(world: Machines, fault: Fault, pairs: list[tuple[str, str]]) -> End:
     for pair in pairs:
         world.network.cut(*pair, fault.kind)
 
@@ -45,17 +43,17 @@ def _cut(world: World, fault: Fault, pairs: list[tuple[str, str]]) -> End:
     return mend
 
 
-def _partition(world: World, fault: Fault) -> End:
+def _partition(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     return _cut(world, fault, _pairs(world, node.name, to=True, back=True))
 
 
-def _one_way_partition(world: World, fault: Fault) -> End:
+def _one_way_partition(world: Machines, fault: Fault) -> End:
     to = fault.intensity >= 0.5
     return _cut(world, fault, _pairs(world, _node(world, fault).name, to=to, back=not to))
 
 
-def _member_partition(world: World, fault: Fault) -> End:
+def _member_partition(world: Machines, fault: Fault) -> End:
     member = _node(world, fault).name
     others = [node.name for node in world.nodes if node.name != member]
     to = [(other, member) for other in others] if fault.intensity > 1 / 3 else []
@@ -63,12 +61,12 @@ def _member_partition(world: World, fault: Fault) -> End:
     return _cut(world, fault, [*to, *back])
 
 
-def _non_transitive_links(world: World, fault: Fault) -> End:
+def _non_transitive_links(world: Machines, fault: Fault) -> End:
     first, _, third = (node.name for node in world.nodes[:3])
     return _cut(world, fault, [(first, third), (third, first)])
 
 
-def _flapping_links(world: World, fault: Fault) -> End:
+def _flapping_links(world: Machines, fault: Fault) -> End:
     shortest_s, longest_s = _FLAP_S
     every_s = longest_s * (shortest_s / longest_s) ** fault.intensity
     pairs = _pairs(world, _node(world, fault).name, to=True, back=True)
@@ -96,39 +94,39 @@ def _flapping_links(world: World, fault: Fault) -> End:
     return end
 
 
-def _slow_network(world: World, fault: Fault) -> End:
+def _slow_network(world: Machines, fault: Fault) -> End:
     world.network.faults.delay_s = 5.0 * fault.intensity**2
     return partial(setattr, world.network.faults, "delay_s", 0.0)
 
 
-def _repeated_requests(world: World, fault: Fault) -> End:
+def _repeated_requests(world: Machines, fault: Fault) -> End:
     world.network.faults.duplicates = fault.intensity
     return partial(setattr, world.network.faults, "duplicates", 0.0)
 
 
-def _lost_messages(world: World, fault: Fault) -> End:
+def _lost_messages(world: Machines, fault: Fault) -> End:
     world.network.faults.loss = fault.intensity / 2
     return partial(setattr, world.network.faults, "loss", 0.0)
 
 
-def _of_store(name: str) -> Callable[[World, Fault], End]:
+def _of_store(name: str) -> Callable[[Machines, Fault], End]:
     """A fault that is a probability, up to a half, at the store."""
 
-    def inject(world: World, fault: Fault) -> End:
+    def inject(world: Machines, fault: Fault) -> End:
         setattr(world.store.faults, name, fault.intensity / 2)
         return partial(setattr, world.store.faults, name, 0.0)
 
     return inject
 
 
-def _pause(world: World, fault: Fault) -> End:
+def _pause(world: Machines, fault: Fault) -> End:
     process = _node(world, fault).process
     world.did["pause"] += process.alive
     world.loop.pause(process)
     return partial(world.loop.resume, process)
 
 
-def _pause_at_step(world: World, fault: Fault) -> End:
+def _pause_at_step(world: Machines, fault: Fault) -> End:
     process = _node(world, fault).process
     paused = over = False
 
@@ -152,7 +150,7 @@ def _pause_at_step(world: World, fault: Fault) -> End:
     return end
 
 
-def _suspend(world: World, fault: Fault) -> End:
+def _suspend(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     process = node.process
     if not process.alive:
@@ -170,13 +168,13 @@ def _suspend(world: World, fault: Fault) -> End:
     return wake
 
 
-def _wall_jump(world: World, fault: Fault) -> End:
+def _wall_jump(world: Machines, fault: Fault) -> End:
     world.did["wall_jump"] += fault.intensity != 0.5
     _node(world, fault).clock.jump(3600.0 * (2 * fault.intensity - 1))
     return None
 
 
-def _clock_rate(world: World, fault: Fault) -> End:
+def _clock_rate(world: Machines, fault: Fault) -> End:
     clock = _node(world, fault).clock
 
     def run_at(rate: float) -> None:
@@ -188,14 +186,14 @@ def _clock_rate(world: World, fault: Fault) -> End:
     return partial(run_at, 1.0)
 
 
-def _crash(world: World, fault: Fault) -> End:
+def _crash(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     world.did["crash"] += node.process.alive
     node.crash("by plan")
     return node.start
 
 
-def _crash_at_step(world: World, fault: Fault) -> End:
+def _crash_at_step(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     process = node.process
 
@@ -209,13 +207,13 @@ def _crash_at_step(world: World, fault: Fault) -> End:
     return None
 
 
-def _store_crash(world: World, fault: Fault) -> End:
+def _store_crash(world: Machines, fault: Fault) -> End:
     world.did["store_crash"] += world.store.up
     world.store.crash()
     return world.store.start
 
 
-def _machine_crash(world: World, fault: Fault) -> End:
+def _machine_crash(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     world.did["machine_crash"] += node.process.alive and world.store.up
     node.crash("with its store")
@@ -228,23 +226,23 @@ def _machine_crash(world: World, fault: Fault) -> End:
     return boot
 
 
-def _sync_error(world: World, fault: Fault) -> End:
+def _sync_error(world: Machines, fault: Fault) -> End:
     faults, number = world.store.faults, world.store.syncs + 1 + int(_SYNCS * fault.intensity)
     faults.fail_sync.add(number)
     return partial(faults.fail_sync.discard, number)
 
 
-def _disk_full(world: World, fault: Fault) -> End:
+def _disk_full(world: Machines, fault: Fault) -> End:
     world.store.faults.full = True
     return partial(setattr, world.store.faults, "full", False)
 
 
-def _slow_disk(world: World, fault: Fault) -> End:
+def _slow_disk(world: Machines, fault: Fault) -> End:
     world.store.faults.slowness = 300.0**fault.intensity
     return partial(setattr, world.store.faults, "slowness", 1.0)
 
 
-def _store_unreachable(world: World, fault: Fault) -> End:
+def _store_unreachable(world: Machines, fault: Fault) -> End:
     targets = [fault.target] if fault.target else [node.name for node in world.nodes]
     for target in targets:
         world.store.faults.unreachable[target] = fault.intensity >= 0.5
@@ -256,7 +254,7 @@ def _store_unreachable(world: World, fault: Fault) -> End:
     return end
 
 
-def _stolen_shards(world: World, fault: Fault) -> End:
+def _stolen_shards(world: Machines, fault: Fault) -> End:
     if world.store.up and world.store.disk.created:
         count = world.store.disk.shards
         shards = list(range(count))[: max(1, int(count * fault.intensity))]
@@ -264,33 +262,33 @@ def _stolen_shards(world: World, fault: Fault) -> End:
     return None
 
 
-def _leave(world: World, fault: Fault) -> End:
+def _leave(world: Machines, fault: Fault) -> End:
     node = _node(world, fault)
     world.did["leave"] += node.up and not node.left
     node.leave()
     return node.start
 
 
-def _corrupt_snapshots(world: World, fault: Fault) -> End:
+def _corrupt_snapshots(world: Machines, fault: Fault) -> End:
     found = world.store.disk.corrupt_snapshots(part=fault.intensity)
     world.did["corrupt_snapshots"] += found
     world.trace.note(f"store: {found} snapshots are corrupt now")
     return None
 
 
-def _crash_in_snapshot(world: World, fault: Fault) -> End:
+def _crash_in_snapshot(world: Machines, fault: Fault) -> End:
     world.store.faults.crash_in_snapshot = fault.intensity
     return partial(setattr, world.store.faults, "crash_in_snapshot", 0.0)
 
 
-def _store_goes_back(world: World, fault: Fault) -> End:
+def _store_goes_back(world: Machines, fault: Fault) -> End:
     length = world.store.disk.length
     world.did["store_goes_back"] += int(length * fault.intensity)
     world.store.restore(length - int(length * fault.intensity))
     return None
 
 
-INJECTIONS: dict[str, Callable[[World, Fault], End]] = {
+INJECTIONS: dict[str, Callable[[Machines, Fault], End]] = {
     "partition": _partition,
     "one_way_partition": _one_way_partition,
     "non_transitive_links": _non_transitive_links,
@@ -329,7 +327,7 @@ INJECTIONS: dict[str, Callable[[World, Fault], End]] = {
 class Injector:
     """Follows a plan, from the moment it is made until the world is healed."""
 
-    def __init__(self, world: World, plan: FaultPlan) -> None:
+    def __init__(self, world: Machines, plan: FaultPlan) -> None:
         self._world = world
         self._ends: dict[int, Callable[[], None]] = {}
         world.heal_at_s = world.loop.now_s + plan.heal_at_s

@@ -19,16 +19,16 @@ from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextlib import contextmanager
-from contextvars import Context, copy_context
+from contextvars import Context
 from heapq import heapify, heappop, heappush
 from struct import Struct
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
 from actorkit.bare_loop import BareLoop, Reach
 from actorkit.errors import SimulationEscape, SimulationStuck
-from actorkit.testing.simulation.process import MachineClock, Process, ProcessState
+from actorkit.testing.simulation.process import MachineClock, Process, ProcessState, ScheduledCall
 
-__all__ = ["ScheduledCall", "SimulatedLoop"]
+__all__ = ["SimulatedLoop"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -47,57 +47,6 @@ _SEAMS = {
 _CRUMB = Struct("<dIQ")
 _STEPS_AT_ONE_INSTANT_MAX = 1_000_000
 _CANCELLED_KEPT = 64
-
-
-class ScheduledCall(asyncio.TimerHandle):
-    """The handle that ``call_soon`` and ``call_at`` return. It knows its process and its number, by which equal times
-    are told apart."""
-
-    # It is a TimerHandle to those who ask, and shares nothing with it but the interface.
-    __slots__ = ("args", "callback", "context", "local_s", "loop", "number", "process")
-
-    def __init__(
-        self,
-        loop: SimulatedLoop,
-        process: Process,
-        number: int,
-        callback: Callable[..., object],
-        args: tuple[Any, ...],
-        context: Context | None,
-        local_s: float,
-    ) -> None:
-        self.loop = loop
-        self.process = process
-        self.number = number
-        self.callback: Callable[..., object] | None = callback
-        self.args = args
-        self.context = copy_context() if context is None else context
-        self.local_s = local_s
-
-    def cancel(self) -> None:
-        if self.callback is not None:
-            self.callback = None
-            self.args = ()
-            self.loop.note_cancelled()
-
-    def cancelled(self) -> bool:
-        return self.callback is None
-
-    def when(self) -> float:
-        return self.local_s
-
-    def get_context(self) -> Context:
-        """The context in which it runs."""
-        return self.context
-
-    def __repr__(self) -> str:
-        return f"<call {self.number} of {self.process.name}: {self.callback!r}>"
-
-    def __hash__(self) -> int:
-        return self.number
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
 
 
 class SimulatedLoop(BareLoop):
@@ -240,7 +189,7 @@ class SimulatedLoop(BareLoop):
         if self._closed:
             raise RuntimeError("Event loop is closed")
         self._numbers += 1
-        return ScheduledCall(self, process, self._numbers, callback, args, context, local_s)
+        return ScheduledCall(self._note_cancelled, process, self._numbers, callback, args, context, local_s)
 
     def call_soon(
         self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
@@ -275,7 +224,7 @@ class SimulatedLoop(BareLoop):
             heappush(self._timers, (due_s, call.number, call))
         return call
 
-    def note_cancelled(self) -> None:
+    def _note_cancelled(self) -> None:
         """Counts a cancelled ``ScheduledCall``, and drops cancelled timers once there are many."""
         self._cancelled += 1
         timers = self._timers

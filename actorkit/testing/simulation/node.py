@@ -14,15 +14,15 @@ from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.testing.simulation.clients import Door
-from actorkit.testing.simulation.connection import StoreConnection
+from actorkit.testing.simulation.network import Network
 from actorkit.testing.simulation.process import MachineClock, Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
+from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
+from actorkit.testing.simulation.trace import WorldTrace
 from actorkit.testing.simulation.transport import SimulatedTransport
 
 if TYPE_CHECKING:
     from random import Random
-
-    from actorkit.testing.simulation.world import World
 
 __all__ = ["Node", "NodeSettings"]
 
@@ -49,17 +49,23 @@ class _System(ActorSystem):
 class Node:
     """A machine with its clocks, and the process that runs on it at the moment."""
 
-    def __init__(self, world: World, name: str, settings: NodeSettings) -> None:
+    def __init__(
+        self, name: str, settings: NodeSettings, seed: int, store: SimulatedStore, network: Network, trace: WorldTrace
+    ) -> None:
         self.name = name
         self.lives = 0
         """The number of times that a process was started."""
-        self._world = world
+        self._seed = seed
+        self._loop = store.loop
+        self._store = store
+        self._network = network
+        self._trace = trace
         self._settings = settings
-        self._random: Random = stream(world.seed, name)
-        self.clock: MachineClock = world.loop.new_clock(
+        self._random: Random = stream(self._seed, name)
+        self.clock: MachineClock = self._loop.new_clock(
             started_s=self._random.random() * 1000, booted_s=self._random.random() * 100_000
         )
-        self.process: Process = world.loop.new_process(name, self.clock)
+        self.process: Process = self._loop.new_process(name, self.clock)
         """The newest one; it may be dead."""
         self.process.kill()
         self.system: ActorSystem | None = None
@@ -77,29 +83,29 @@ class Node:
         """Starts a process, unless one is alive."""
         if self.process.alive:
             return
-        world, settings = self._world, self._settings
+        settings = self._settings
         self.lives += 1
         self.left = False
         self.clock.wake()
-        process = self.process = world.loop.new_process(self.name, self.clock)
-        world.trace.note(f"{self.name}: starts, life {self.lives}")
-        with world.loop.inside(process):
+        process = self.process = self._loop.new_process(self.name, self.clock)
+        self._trace.note(f"{self.name}: starts, life {self.lives}")
+        with self._loop.inside(process):
             system = Context().run(
                 partial(
                     _System,
-                    StoreConnection(world.store, node=self.name, process=process),
+                    StoreConnection(self._store, node=self.name, process=process),
                     name=self.name,
                     shards=settings.shards,
                     entities=settings.entities,
                     listen=self.address,
-                    transport=SimulatedTransport(world.loop, world.network, self.address),
+                    transport=SimulatedTransport(self._loop, self._network, self.address),
                     settings=settings.system,
                     clock=self.clock,
-                    randomness=SeededRandomness(stream(world.seed, f"{self.name}/{self.lives}")),
+                    randomness=SeededRandomness(stream(self._seed, f"{self.name}/{self.lives}")),
                     on_fatal=partial(self._fatal, process),
                 )
             )
-        world.loop.start_in(process, self._live(process, system), name=f"{self.name}.main")
+        self._loop.start_in(process, self._live(process, system), name=f"{self.name}.main")
 
     @property
     def address(self) -> str:
@@ -107,17 +113,16 @@ class Node:
         return f"{self.name}:{_REMOTING_PORT}"
 
     async def _live(self, process: Process, system: ActorSystem) -> None:
-        world = self._world
         try:
             await system.start()
         except JournalError as error:
             self._ended(process, f"cannot start: {error}")
             return
         self.system = system
-        door = Door(world.loop, world.network, self.name, process)
+        door = Door(self._loop, self._network, self.name, process)
         self.doors.append(door)
         door.open(system)
-        world.trace.note(f"{self.name}: is up")
+        self._trace.note(f"{self.name}: is up")
 
     def _fatal(self, process: Process, error: JournalFailed) -> None:
         self._ended(process, f"ends: {error}")
@@ -128,13 +133,13 @@ class Node:
             self.crash(why)
             shortest_s, longest_s = self._settings.restart_s
             delay_s = shortest_s + (longest_s - shortest_s) * self._random.random()
-            self._world.loop.call_in(self._world.loop.world, delay_s, self.start)
+            self._loop.call_in(self._loop.world, delay_s, self.start)
 
     def crash(self, why: str) -> None:
         """The process is gone, at once. ``start`` starts another one."""
         if self.process.alive:
-            self._world.trace.note(f"{self.name}: dies, {why}")
-            self._world.loop.crash(self.process)
+            self._trace.note(f"{self.name}: dies, {why}")
+            self._loop.crash(self.process)
             self.clock.wake()
             self.system = None
 
@@ -143,8 +148,8 @@ class Node:
         system, process = self.system, self.process
         if system is not None and process.alive and not self.left:
             self.left = True
-            self._world.trace.note(f"{self.name}: leaves")
-            self._world.loop.start_in(process, self._stop(system, process), name=f"{self.name}.stop")
+            self._trace.note(f"{self.name}: leaves")
+            self._loop.start_in(process, self._stop(system, process), name=f"{self.name}.stop")
 
     async def _stop(self, system: ActorSystem, process: Process) -> None:
         await system.stop()

@@ -8,16 +8,15 @@ cleans up: that is what a power cut does.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from enum import Enum
 from math import inf, nextafter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from actorkit.testing.simulation.loop import ScheduledCall
-
-__all__ = ["MachineClock", "Process", "ProcessState"]
+__all__ = ["MachineClock", "Process", "ProcessState", "ScheduledCall"]
 
 WALL_START_US = 1_700_000_000_000_000
 
@@ -96,6 +95,57 @@ class MachineClock:
             self._monotonic_s += passed_s
         self._lease_s += passed_s
         self._wall_us += int(passed_s * 1e6)
+
+
+class ScheduledCall(asyncio.TimerHandle):
+    """The handle that ``call_soon`` and ``call_at`` return. It knows its process and its number, by which equal times
+    are told apart."""
+
+    # It is a TimerHandle to those who ask, and shares nothing with it but the interface.
+    __slots__ = ("args", "callback", "context", "local_s", "number", "on_cancel", "process")
+
+    def __init__(
+        self,
+        on_cancel: Callable[[], None],
+        process: Process,
+        number: int,
+        callback: Callable[..., object],
+        args: tuple[Any, ...],
+        context: Context | None,
+        local_s: float,
+    ) -> None:
+        self.on_cancel = on_cancel
+        self.process = process
+        self.number = number
+        self.callback: Callable[..., object] | None = callback
+        self.args = args
+        self.context = copy_context() if context is None else context
+        self.local_s = local_s
+
+    def cancel(self) -> None:
+        if self.callback is not None:
+            self.callback = None
+            self.args = ()
+            self.on_cancel()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+    def when(self) -> float:
+        return self.local_s
+
+    def get_context(self) -> Context:
+        """The context in which it runs."""
+        return self.context
+
+    def __repr__(self) -> str:
+        return f"<call {self.number} of {self.process.name}: {self.callback!r}>"
+
+    def __hash__(self) -> int:
+        return self.number
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
 
 
 class Process:

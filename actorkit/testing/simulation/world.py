@@ -22,7 +22,6 @@ import asyncio
 import gc
 import logging
 import re
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator, MutableMapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
@@ -36,13 +35,12 @@ from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.faults import FaultPlan
 from actorkit.testing.simulation.guards import guarded
 from actorkit.testing.simulation.injection import Injector
-from actorkit.testing.simulation.loop import SimulatedLoop
-from actorkit.testing.simulation.network import Network, NetworkSettings
-from actorkit.testing.simulation.node import Node, NodeSettings
+from actorkit.testing.simulation.machines import Machines
+from actorkit.testing.simulation.network import NetworkSettings
+from actorkit.testing.simulation.node import NodeSettings
 from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
-from actorkit.testing.simulation.store import SimulatedStore, StoreSettings
-from actorkit.testing.simulation.trace import WorldTrace
+from actorkit.testing.simulation.store import StoreSettings
 
 __all__ = ["World"]
 
@@ -53,7 +51,7 @@ _EXPECTED = frozenset({"journal.failed", "entity.recovery_failed"})
 """Errors that are logged because of the faults; any other one is a finding."""
 
 
-class World:
+class World(Machines):
     """One run. Make it, ``run`` it once, and look at what it has found."""
 
     def __init__(
@@ -70,29 +68,16 @@ class World:
         repeat: str = "",
     ) -> None:
         """``repeat`` is the command that runs this again, for reports; ``lines_kept`` of the trace stay readable."""
-        self.seed = seed
+        super().__init__(seed, store, network, time_max_s=time_max_s, lines_kept=lines_kept)
         self.plan = plan
-        self.heal_at_s = 0.0
-        """The time when the plan that is being followed, which begins when the nodes are up, is over."""
         self.repeat = repeat
-        self.loop = SimulatedLoop(time_max_s=time_max_s)
-        self.trace = WorldTrace(lambda: self.loop.now_s, kept=lines_kept)
-        self.loop.on_crumbs = self.trace.crumbs
-        note = self.trace.note
-        self.did: Counter[str] = Counter()
-        """The real effects of each kind of fault: messages lost, processes ended, writes failed, clocks set."""
-        self.network = Network(self.loop, stream(seed, "network"), settings=network, note=note, did=self.did)
-        self.store = SimulatedStore(self.loop, stream(seed, "store"), settings=store, note=note, did=self.did)
         self.store.on_crash = self._store_crashed
-        self.nodes = [Node(self, f"node-{number}", node) for number in range(1, nodes + 1)]
+        self.add_nodes(nodes, node)
         self.complaints: list[str] = []
         """Errors that were logged and are not due to the faults, also those that are allowed."""
         self._allowed: list[re.Pattern[str]] = []
         self._deadline_s = node.system.persistence.deadline_default_s
         self._store_random = stream(seed, "store/restart")
-
-    def node(self, name: str) -> Node:
-        return next(node for node in self.nodes if node.name == name)
 
     # -------------------------------------------------------------------------------------------------------- running
 
