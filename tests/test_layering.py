@@ -7,6 +7,8 @@ has no limit: it is one concept, as long as that is, neither cut at a number of 
 from __future__ import annotations
 
 import ast
+import re
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -139,6 +141,7 @@ SHELLS: dict[str, str] = {
     "testing/simulation/clients": "calls are futures of the simulated loop",
     "testing/simulation/guards": "replaces the clocks, random sources, files and sockets of the real world",
     "testing/simulation/loop": "is an asyncio loop",
+    "testing/simulation/process": "its scheduled calls are asyncio's handles",
     "testing/simulation/randomness": "makes generators from seeds",
     "testing/simulation/search": "spreads seeds over processes, and ends a run that takes too long of real time",
     "testing/simulation/world": "waits for its nodes, and keeps garbage collections out of runs",
@@ -220,8 +223,8 @@ def test_a_module_imports_only_what_lies_below_it(module: str) -> None:
 
 
 def imported_modules(module: str) -> Iterator[str]:
-    """The package's own modules that have to be there before this one can run."""
-    for _, imported, name in imports(tree(module), types_too=False):
+    """The package's own modules that this one imports, if only for types."""
+    for _, imported, name in imports(tree(module), types_too=True):
         path = imported.replace(".", "/").removeprefix("actorkit").lstrip("/")
         if imported.split(".")[0] == "actorkit":
             candidates = (f"{path}/{name}".strip("/"), f"{path}/{name}/__init__".strip("/"), path)
@@ -291,6 +294,30 @@ def test_an_init_file_exports_and_explains_and_defines_nothing(module: str) -> N
         explains = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
         exports = isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) in {"__all__", "__version__"}
         assert isinstance(node, ast.Import | ast.ImportFrom) or explains or exports, f"{module}:{node.lineno}"
+
+
+def test_no_class_name_is_defined_twice() -> None:
+    nodes = (node for module in modules() for node in ast.walk(tree(module)))
+    names = Counter(node.name.lstrip("_") for node in nodes if isinstance(node, ast.ClassDef))
+    assert not [name for name, count in names.items() if count > 1]
+
+
+NEITHER_VERB_NOR_NOUN = re.compile(
+    r"(What|Whether|Of|For|Who|Whoever|Whatever|Which|When|Where|How|Why|In|By|With|Without|As|If|At|From|To|On|It|"
+    r"Its|Only|Not|So|That|This|These|Those|Until|After|Before|Once|Also|But|And|Since|While|Whom|Whose|There|They|"
+    r"None|Nothing|Like|Else|Here|Now)\b"
+)
+
+
+def test_a_docstring_begins_with_a_verb_or_a_noun() -> None:
+    wrong = [
+        f"actorkit/{module}.py:{node.lineno} begins with {word[0]}"
+        for module in modules()
+        for node in ast.walk(tree(module))
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+        if (word := NEITHER_VERB_NOR_NOUN.match(str(node.value.value).lstrip()))
+    ]
+    assert not wrong, "\n".join(wrong)
 
 
 DOCUMENTED = {"_getframe", "_get_running_loop", "_set_running_loop"}
