@@ -6,6 +6,9 @@ Ending in time costs one ``dict.pop``. What expires does so within 100 ms after 
 loop runs, and within a bucket in the order in which it was added: a set would expire in the order of addresses in
 memory, which is another one in every process.
 
+Most waits are of the same few lengths. All waits of one length that begin within one tick share a bucket, so the hot
+path is a look into ``recent``, without reading the clock.
+
 Memory is bounded by what is in flight: empty buckets are dropped when they outnumber the others.
 """
 
@@ -13,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from contextvars import Context
+from math import ceil
 from typing import Final, Protocol, TypeAlias
 
 __all__ = ["Bucket", "Deadlines", "Expirable"]
@@ -20,25 +24,26 @@ __all__ = ["Bucket", "Deadlines", "Expirable"]
 TICKS_PER_S: Final = 20
 
 _SPARE_BUCKETS: Final = 16
+_RECENT_MAX: Final = 64
 
 
 class Expirable(Protocol):
     """Something that ends at its deadline unless it has left its bucket. Compared by identity."""
 
     def expire(self) -> None:
-        """Ends the item, whose deadline has passed. Called once, from the loop. Must not raise."""
+        """Ends it, as its deadline has passed. Called once, from the loop. Must not raise."""
         ...
 
 
 Bucket: TypeAlias = dict[Expirable, None]
-"""The items that wait for one tick, in the order of addition: one that ends in time leaves by
+"""The items that wait for one tick, in the order of addition: an item enters by ``bucket[item] = None``, and leaves by
 ``bucket.pop(item, None)``."""
 
 
 class Deadlines:
     """The deadlines of one process, on the loop that runs when it is made. Not for use from other threads."""
 
-    __slots__ = ("_buckets", "_context", "_keep", "_loop", "_sweeper", "_swept")
+    __slots__ = ("_buckets", "_context", "_keep", "_loop", "_sweeper", "_swept", "recent")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -47,26 +52,32 @@ class Deadlines:
         self._swept = 0
         self._keep = 0
         self._sweeper: asyncio.TimerHandle | None = None
+        self.recent: dict[float, Bucket] = {}
+        """Buckets that ``within`` returned since the last sweep, by its argument: look here first, where every call
+        counts."""
 
-    def add(self, deadline: float, item: Expirable) -> Bucket:
-        """Has ``item.expire()`` called at ``deadline`` (in ``loop.time()``), unless it leaves the returned bucket."""
-        tick = int(deadline * TICKS_PER_S) + 1
-        bucket = self._buckets.get(tick)
-        if bucket is None:
-            if self._sweeper is None:
-                self._swept = int(self._loop.time() * TICKS_PER_S)
-                self._arm()
-            elif len(self._buckets) > 2 * self._keep + _SPARE_BUCKETS:
-                self._drop_empty()
-            bucket = self._buckets.setdefault(max(tick, self._swept + 1), {})
-        bucket[item] = None
+    def within(self, delay_s: float) -> Bucket:
+        """The bucket that is expired ``delay_s`` seconds from now, for callers that add to it themselves, at once.
+
+        They take it out themselves, too, and keep the bucket only while their item is in it.
+        """
+        now = int(self._loop.time() * TICKS_PER_S)
+        if self._sweeper is None:
+            self._swept = now
+            self._arm()
+        elif len(self._buckets) > 2 * self._keep + _SPARE_BUCKETS:
+            self._drop_empty()
+        # Counted from the end of this tick: another wait may find the bucket in ``recent`` just before it.
+        bucket = self._buckets.setdefault(max(now + 1 + ceil(delay_s * TICKS_PER_S), self._swept + 1), {})
+        if len(self.recent) < _RECENT_MAX:
+            self.recent[delay_s] = bucket
         return bucket
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets.values()))
 
     def pending(self) -> list[Expirable]:
-        """All that has neither ended nor expired."""
+        """Lists all that has neither ended nor expired."""
         return [item for bucket in self._buckets.values() for item in bucket]
 
     def close(self) -> None:
@@ -75,12 +86,14 @@ class Deadlines:
             self._sweeper.cancel()
             self._sweeper = None
         self._buckets.clear()
+        self.recent.clear()
 
     def _arm(self) -> None:
         # Not in the context of whoever happens to wait: what expires belongs to others.
         self._sweeper = self._loop.call_at((self._swept + 1) / TICKS_PER_S, self._sweep, context=self._context)
 
     def _sweep(self) -> None:
+        self.recent.clear()
         now = int(self._loop.time() * TICKS_PER_S)
         # Some loops call a little early, by less than their clock's resolution.
         last, self._swept = self._swept, max(now, self._swept + 1)
@@ -103,5 +116,6 @@ class Deadlines:
             self._sweeper = None
 
     def _drop_empty(self) -> None:
+        self.recent.clear()
         self._buckets = {tick: bucket for tick, bucket in self._buckets.items() if bucket}
         self._keep = len(self._buckets)

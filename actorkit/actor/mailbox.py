@@ -41,7 +41,7 @@ class Ask(msgspec.Struct, eq=False):
     message: Any
     future: asyncio.Future[Any]
     mailbox: Mailbox
-    bucket: Bucket = {}
+    bucket: Bucket
     """The bucket in which it waits for its deadline."""
     running: bool = False
     """An async handler has been started with it: from here on nobody can say that it was not executed."""

@@ -86,8 +86,11 @@ class ActorRef(Generic[M]):
         if len(mailbox.items) >= mailbox.capacity and (refusal := mailbox.refusal()) is not None:
             future.set_exception(refusal)
             return future
-        ask = Ask(message, future, mailbox)
-        ask.bucket = mailbox.deadlines.add(mailbox.loop.time() + deadline_s, ask)
+        bucket = mailbox.deadlines.recent.get(deadline_s)
+        if bucket is None:
+            bucket = mailbox.deadlines.within(deadline_s)
+        ask = Ask(message, future, mailbox, bucket)
+        bucket[ask] = None
         mailbox.items.append(ask)
         if mailbox.waiter is not None:
             mailbox.wake()

@@ -272,9 +272,13 @@ class Region:
 
     def _has_begun(self, call: Call[Any], within_s: float) -> None:
         loop = self._loop
+        bucket = self._deadlines.recent.get(within_s)
+        if bucket is None:
+            bucket = self._deadlines.within(within_s)
+        bucket[call] = None
+        call.bucket = bucket
         now_s = call.begun_s = loop.time()
-        deadline = call.deadline = now_s + within_s
-        call.bucket = self._deadlines.add(deadline, call)
+        call.deadline = now_s + within_s
         call.future = loop.create_future()
         call.progress = "queued"
 

@@ -30,14 +30,14 @@ async def test_everything_expires_within_100_ms_after_its_deadline(
 ) -> None:
     loop = asyncio.get_running_loop()
     await asyncio.sleep(start_s)
-    items = [(Item(), loop.time() + delay_s) for _ in range(2)]
-    deadlines.add(items[0][1], items[0][0])
-    deadlines.add(items[1][1], items[1][0])
+    items = [(Item(), loop.time() + delay_s)]
+    deadlines.within(delay_s)[items[0][0]] = None
     for step_s in (0.02, 0.02):
         await asyncio.sleep(step_s)
         item = Item()
         items.append((item, loop.time() + delay_s))
-        deadlines.add(loop.time() + delay_s, item)
+        bucket = deadlines.recent.get(delay_s)
+        (deadlines.within(delay_s) if bucket is None else bucket)[item] = None
     await asyncio.sleep(delay_s + 0.2)
     for item, deadline in items:
         (at,) = item.expired_at
@@ -47,8 +47,9 @@ async def test_everything_expires_within_100_ms_after_its_deadline(
 
 async def test_what_is_discarded_does_not_expire(deadlines: Deadlines) -> None:
     item, gone = Item(), Item()
-    deadlines.add(1.0, item)
-    deadlines.add(1.0, gone).pop(gone)
+    deadlines.within(1.0)[item] = None
+    deadlines.within(1.0)[gone] = None
+    del deadlines.recent[1.0][gone]
     await asyncio.sleep(2)
     assert (len(item.expired_at), len(gone.expired_at)) == (1, 0)
 
@@ -65,7 +66,7 @@ async def test_what_is_due_together_expires_in_the_order_of_addition(deadlines: 
             order.append(self.number)
 
     for number in range(1000):
-        deadlines.add(1.0, Numbered(number))
+        deadlines.within(1.0)[Numbered(number)] = None
     await asyncio.sleep(2)
     assert order == list(range(1000))
 
@@ -79,42 +80,46 @@ async def test_expiring_one_may_discard_another(deadlines: Deadlines) -> None:
         def expire(self) -> None:
             super().expire()
             for victim in self.victims:
-                buckets[victim].pop(victim, None)
+                bucket.pop(victim, None)
 
     pair: list[Item] = []
     pair += [Killer(pair), Killer(pair)]
-    buckets = {item: deadlines.add(1.0, item) for item in pair}
+    bucket = deadlines.within(1.0)
+    bucket.update(dict.fromkeys(pair))
     await asyncio.sleep(2)
     assert sorted(len(item.expired_at) for item in pair) == [0, 1]
 
 
 async def test_the_sweep_rests_when_nothing_is_in_flight(deadlines: Deadlines) -> None:
     item = Item()
-    deadlines.add(0.1, item)
+    deadlines.within(0.1)[item] = None
     await asyncio.sleep(1)
     # On virtual time a loop with nothing scheduled fails the test; a sweep that went on would hide that.
     with pytest.raises(SimulationStuck, match="nothing is scheduled"):
         asyncio.get_running_loop()._jump()  # type: ignore[attr-defined]
     assert deadlines._sweeper is None
     late = Item()
-    deadlines.add(5.0, late)
+    deadlines.within(4.0)[late] = None
     await asyncio.sleep(5)
     assert len(late.expired_at) == 1
 
 
 async def test_memory_is_bounded_by_what_is_in_flight_however_long_the_deadlines(deadlines: Deadlines) -> None:
     keep = Item()
-    deadlines.add(100_000.0, keep)
+    deadlines.within(100_000.0)[keep] = None
     for number in range(10_000):
         item = Item()
-        deadlines.add(1_000.0 + number, item).pop(item)
+        with_own = deadlines.within(2_000.0 + number)
+        with_own[item] = None
+        del with_own[item]
     assert len(deadlines) == 1
     assert len(deadlines._buckets) < 100
+    assert len(deadlines.recent) <= 64
 
 
 async def test_closing_expires_nothing(deadlines: Deadlines) -> None:
     item = Item()
-    deadlines.add(1.0, item)
+    deadlines.within(1.0)[item] = None
     deadlines.close()
     await asyncio.sleep(2)
     assert item.expired_at == []

@@ -321,6 +321,19 @@ async def test_what_others_have_set_is_found_when_all_shards_are_looked_at(
 # --------------------------------------------------------------------------------------------------------- full lanes
 
 
+async def test_many_short_lanes_do_not_keep_a_long_one_from_being_counted(
+    nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("actorkit.sharding.courier._LANES_MAX", 2)
+    a = (await nodes.start(journal, lane_max_messages=5)).get(Parrot, "a")
+    Parrot.deaf.update("bcd")
+    for receiver in "cdbbbbb":
+        await a.tell(receiver, ["text"])
+        await turns()
+    with pytest.raises(Overloaded):
+        await a.tell("b", ["one more"])
+
+
 async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(
     nodes: Nodes, journal: ScriptedJournal
 ) -> None:
