@@ -325,13 +325,16 @@ async def test_many_short_lanes_do_not_keep_a_long_one_from_being_counted(
     nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("actorkit.sharding.courier._LANES_MAX", 2)
-    a = (await nodes.start(journal, lane_max_messages=5)).get(Parrot, "a")
+    system = await nodes.start(journal, lane_max_messages=5)
+    a = system.get(Parrot, "a")
     Parrot.deaf.update("bcd")
     for receiver in "cdbbbbb":
         await a.tell(receiver, ["text"])
         await turns()
     with pytest.raises(Overloaded):
         await a.tell("b", ["one more"])
+    Parrot.deaf.clear()
+    await eventually(lambda: system.courier.delivered == 7)
 
 
 async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(
