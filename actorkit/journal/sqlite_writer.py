@@ -115,6 +115,8 @@ class SqliteWriter:
         return job.future
 
     def _give_up(self, job: _Job) -> None:
+        # They refer to each other.
+        job.timer = None
         if job.claim():
             text = no_lock(self._file, self._settings.busy_timeout_s)
             job.deliver(None, JournalUnavailable(text))

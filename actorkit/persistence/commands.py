@@ -68,6 +68,8 @@ class Method(Generic[P, R]):
         handler = self._handler
         if idempotency_key is not None and handler.kind == "query":
             raise TypeError(f"{handler.signature.where} is a query, which changes nothing: it takes no idempotency key")
+        if idempotency_key is not None and not isinstance(idempotency_key, str):
+            raise TypeError(f"an idempotency key is a str, not {type(idempotency_key).__name__}: convert it")
         if idempotency_key is not None and not 1 <= len(idempotency_key) <= 256:
             raise ValueError(f"an idempotency key has 1 to 256 characters, this one has {len(idempotency_key)}")
         if deadline_s is not None and not 0 < deadline_s <= _DEADLINE_MAX_S:

@@ -148,7 +148,7 @@ class Entity:
     def check_lane(self, target: str) -> None:
         self.services.check_lane(self.shard.shard, self.stream, target)
 
-    # ------------------------------------------------------------------------------------------------------------ take
+    # ---------------------------------------------------------------------------------------------------------- handle
 
     def queue(self, call: Call[Any]) -> None:
         """Takes a call that has to wait, behind those that wait already."""
@@ -184,13 +184,16 @@ class Entity:
             call.fail(Overloaded(f"what waits for commits of {self.pid}", limit=len(answers)))
             return True
         if call.handler.kind == "command":
-            if not services.writer.has_room:
-                # Found out before anything is done, so that being overloaded costs nothing.
-                call.fail(Overloaded("the queue of the journal's writer", limit=services.writer.queued))
-                return True
             if call.key is not None or call.attempt > 1 or call.driver is not None:
                 return self._handle_once(call)
+            if not services.writer.has_room:
+                return self._shed(call)
         return self.decide(call)
+
+    def _shed(self, call: Call[Any]) -> bool:
+        """Refuses a command before its handler has run, where the writer would not take its append."""
+        call.fail(Overloaded("the queue of the journal's writer", limit=self.services.writer.queued))
+        return True
 
     def _handle_once(self, call: Call[Any]) -> bool:
         """Answers a command that has come before, decides one that is new, or has the store asked which it is."""
@@ -206,7 +209,7 @@ class Entity:
             self.answer_from_memory(call, *first_answer(call, recalled))
             return True
         if recalled == "new":
-            return self.decide(call)
+            return self.decide(call) if self.services.writer.has_room else self._shed(call)
         if self.waiting is None:
             self.waiting = deque()
         self.waiting.appendleft(call)
@@ -234,8 +237,11 @@ class Entity:
         # It may have ended before this task has begun.
         if self.repetitions is not None and self.waiting is not None:
             now_us = max(self.services.clock.wall_us(), self.time_us)
-            await self.repetitions.look_up(self.waiting, self.sequence, now_us)
+            repetitions, call = self.repetitions, self.waiting[0]
+            await repetitions.look_up(self.waiting, self.sequence, now_us)
             self.go_on()
+            # The call may have ended without using the answer.
+            repetitions.looked_up.pop(call, None)
 
     def _receive(self, delivery: Call[Any]) -> bool:
         """Handles messages that came together, up to the first that cannot be handled."""

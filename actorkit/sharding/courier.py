@@ -141,7 +141,9 @@ class Courier:
         for number, sending in enumerate(append.sends, result.position << NUMBER_BITS):
             target, call = sending.target, sending.call
             lane = sender, target
-            _set_count(waiting, lane, waiting.get(lane, 0) + 1)
+            count = waiting.get(lane, 0)
+            if count or len(waiting) < _LANES_MAX:
+                waiting[lane] = count + 1
             if (key := (sender, target, True)) in under_way:
                 under_way[key] += 1
             elif result.first_in_lanes and self._is_half_free:
@@ -217,6 +219,10 @@ class Courier:
             return
         for shard in self._next_us:
             self._next_us[shard] = 0
+        for shard, waiting in self._waiting.items():
+            if len(waiting) >= _LANES_MAX:
+                # Short lanes make room: they may have been empty for long.
+                self._waiting[shard] = {lane: count for lane, count in waiting.items() if count >= _PAGE_MESSAGES}
         self._wake_at(0)
         self._loop.call_later(self._settings.due_poll_s, self._look_around)
 
@@ -318,8 +324,8 @@ class Courier:
         if was_cut := _may_have_more(due):
             left = max(left, counted - len(due.calls))
         # Only what is known to wait: of a lane that turns out to be empty nothing is heard again.
-        if left:
-            _set_count(waiting, lane, left)
+        if left and len(waiting) < _LANES_MAX:
+            waiting[lane] = left
         may_have_more = was_cut or left > 0
         if may_have_more and due.tries:
             self._append(due, lanes=(Lane(due.name, self._clock.wall_us(), 0),))
@@ -340,7 +346,8 @@ class Courier:
         _log.warning("courier.not_delivered", what=str(due.name), sender=due.stream, why=str(error), again_in_s=delay_s)
         if due.lane:
             lane, waiting = (due.stream, due.name), self._waiting.setdefault(due.shard, {})
-            _set_count(waiting, lane, max(waiting.get(lane, 0), len(due.calls)))
+            if lane in waiting or len(waiting) < _LANES_MAX:
+                waiting[lane] = max(waiting.get(lane, 0), len(due.calls))
             self._append(due, lanes=(Lane(due.name, at_us, tries),))
         else:
             again = due.calls[0][1]
@@ -389,15 +396,6 @@ class Courier:
         if self._is_full and self._is_half_free:
             self._is_full = False
             self._wake_at(0)
-
-
-def _set_count(waiting: dict[tuple[str, str], int], lane: tuple[str, str], count: int) -> None:
-    """Notes how many messages a lane has. A short lane makes room for it: that may have been empty for long."""
-    if len(waiting) >= _LANES_MAX and lane not in waiting:
-        oldest = next(iter(waiting))
-        if (theirs := waiting.pop(oldest)) >= _PAGE_MESSAGES:
-            lane, count = oldest, theirs
-    waiting[lane] = count
 
 
 def _call_of(due: Due) -> StoredCall | None:

@@ -414,3 +414,48 @@ async def test_a_command_that_is_sent_again_late_is_found_behind_many_newer_even
     system.region.enter(again)
     assert await again.future == 5
     assert await account.balance() == 35
+
+
+async def test_a_repeated_command_gets_its_answer_although_the_writer_has_no_room(nodes: Nodes) -> None:
+    journal = nodes.journal()
+    async with nodes.running(journal) as system:
+        await system.get(Account, "a").put.options(idempotency_key="k")(5)
+    system = await nodes.start(journal, queue_max_appends=1)
+    account, other = system.get(Account, "a"), system.get(Account, "b")
+    await other.balance()
+    journal.hold()
+    filling: list[asyncio.Future[int]] = []
+    while system.writer.has_room:
+        filling.append(other.put.begin(1))
+        await turns()
+    assert await account.put.options(idempotency_key="k")(5) == 5
+    with pytest.raises(Overloaded):
+        await account.put.options(idempotency_key="new")(5)
+    journal.let_go()
+    await asyncio.gather(*filling)
+
+
+async def test_calls_that_end_while_they_are_looked_up_are_not_kept(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journal = nodes.journal()
+    system = await nodes.start(journal, keys_in_memory=2)
+    put = system.get(Account, "a").put
+    for number in range(9):
+        await put.options(idempotency_key=f"early {number}")(1)
+    monkeypatch.setattr(journal, "_reading", lambda: asyncio.sleep(0.06))
+    calls: list[asyncio.Future[int]] = []
+    for number in range(200):
+        calls.append(put.options(idempotency_key=f"{number}", deadline_s=1).begin(1))
+        await asyncio.sleep(0.03)
+    [entity] = system.region.memory.here.values()
+    assert entity.waiting
+    assert entity.repetitions is not None
+    assert not entity.repetitions.looked_up
+    await asyncio.gather(*calls, return_exceptions=True)
+
+
+async def test_a_key_is_text(nodes: Nodes) -> None:
+    key: Any = b"k"
+    with pytest.raises(TypeError, match="a str, not bytes"):
+        (await nodes.start()).get(Account, "a").put.options(idempotency_key=key)

@@ -321,20 +321,25 @@ async def test_what_others_have_set_is_found_when_all_shards_are_looked_at(
 # --------------------------------------------------------------------------------------------------------- full lanes
 
 
-async def test_many_short_lanes_do_not_keep_a_long_one_from_being_counted(
+async def test_counts_of_empty_lanes_do_not_keep_a_long_one_from_being_counted(
     nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("actorkit.sharding.courier._LANES_MAX", 2)
     system = await nodes.start(journal, lane_max_messages=5)
     a = system.get(Parrot, "a")
-    Parrot.deaf.update("bcd")
-    for receiver in "cdbbbbb":
-        await a.tell(receiver, ["text"])
+    await system.served()
+    # As is left of lanes whose last message was read before its sender heard that it is stored.
+    for waiting in system.courier._waiting.values():
+        waiting.update({("x", "y"): 1, ("x", "z"): 1})
+    await asyncio.sleep(system.settings.sharding.due_poll_s + 1)
+    Parrot.deaf.add("b")
+    for _ in range(5):
+        await a.tell("b", ["text"])
         await turns()
     with pytest.raises(Overloaded):
         await a.tell("b", ["one more"])
     Parrot.deaf.clear()
-    await eventually(lambda: system.courier.delivered == 7)
+    await eventually(lambda: system.courier.delivered == 5)
 
 
 async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(
