@@ -86,7 +86,7 @@ async def test_nothing_expires_after_the_shutdown() -> None:
             raise AssertionError
 
     runtime = fresh()
-    runtime.deadlines.add(5.0, Item())
+    runtime.deadlines.within(5.0)[Item()] = None
     await runtime.shutdown(1.0)
     await asyncio.sleep(10)
     assert len(runtime.deadlines) == 0

@@ -285,6 +285,6 @@ async def test_what_expires_belongs_to_no_actor(runtime: ActorRuntime) -> None:
             self.actor = logs.current.get()
 
     item = Item()
-    runtime.spawn(Recorder).tell(lambda _: runtime.deadlines.add(asyncio.get_running_loop().time(), item))
+    runtime.spawn(Recorder).tell(lambda _: runtime.deadlines.within(0.0).setdefault(item))
     await asyncio.sleep(1)
     assert item.actor is None
