@@ -186,7 +186,9 @@ class Filler:
             "shown": False,
         }
         async with self._write_lock, self._engine.begin() as db:
-            is_new = (await db.execute(upsert(db.dialect.name, STATE, only_new=True), row)).rowcount > 0
+            # Read first: behind busy processes, a write may wait for SQLite's lock for minutes.
+            is_new = await db.scalar(sa.select(STATE.c.name).where(self._mine(STATE))) is None
+            is_new = is_new and (await db.execute(upsert(db.dialect.name, STATE, only_new=True), row)).rowcount > 0
             others = await db.execute(
                 sa.select(STATE.c.version).where(STATE.c.name == output.name, STATE.c.version != output.version)
             )

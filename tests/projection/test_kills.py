@@ -39,6 +39,8 @@ class _Nodes:
         for node in self.running:
             if node.returncode is None:
                 node.kill()
+        # Else their pipes are closed by the collector, without a loop, and a later test fails of that.
+        await asyncio.gather(*(node.wait() for node in self.running))
         self._log.close()
 
     async def start(self) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -326,6 +327,19 @@ async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_ar
             await boxes.reached(Sum, "good", deadline_s=2.0)
         SWITCH["is_broken"] = False
         await boxes.reached(Sum, "good", deadline_s=30)
+
+
+async def test_a_process_starts_although_another_has_the_write_lock_of_sqlite(tmp_path: Path) -> None:
+    database = f"sqlite:///{tmp_path}/t.db"
+    async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system:
+        async with Projections(system, database, [Sum]):
+            pass
+        with closing(sqlite3.connect(tmp_path / "t.db", timeout=30, check_same_thread=False)) as other:
+            await asyncio.to_thread(other.execute, "BEGIN IMMEDIATE")
+            async with Projections(system, database, [Sum]) as boxes:
+                other.rollback()
+                await system.get(Box, "good").put(1)
+                await boxes.reached(Sum, "good", deadline_s=30)
 
 
 async def test_thousands_may_wait_for_what_they_have_written(tmp_path: Path) -> None:
