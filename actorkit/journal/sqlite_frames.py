@@ -35,11 +35,6 @@ ANSWER_MAX_BYTES: Final = 64 << 20
 """No answer is longer. Text that somebody printed between the answers seems to be: its first letter stands for more."""
 
 
-FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Refused, SqliteSettings)])
-"""The form of the frames. Where the program was replaced on disk while it runs, the append process is of the new
-one."""
-
-
 class Setup(msgspec.Struct, frozen=True):
     """The first frame: which file, and how."""
 
@@ -59,6 +54,10 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     error: tuple[str, str] | None = None
     """The error, if the batch as a whole has failed."""
 
+
+FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Receipt, SqliteSettings)])
+"""The form of the frames. Where the program was replaced on disk while it runs, the append process is of the new
+one."""
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
 _ERRORS: dict[str, type[JournalError]] = {

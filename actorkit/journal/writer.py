@@ -176,8 +176,7 @@ class GroupCommit:
         del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
         self._last_appends = count
-        if self._queue or not self.has_room:
-            self._measure_room()
+        self._measure_room()
         return batch
 
     def _measure_room(self) -> None:
@@ -249,8 +248,7 @@ class GroupCommit:
             self._settle(*untold)
 
     def _settle(self, callbacks: Sequence[Settled], outcome: Sequence[AppendResult] | JournalError) -> None:
-        if self._untold is not None:
-            self._tell()
+        self._tell()
         results = repeat(outcome) if isinstance(outcome, JournalError) else outcome
         for settled, result in zip(callbacks, results, strict=False):
             try:
