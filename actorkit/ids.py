@@ -1,4 +1,4 @@
-"""The names of things: entities and their streams, shards, epochs, nodes, actors.
+"""The names of things: entities and their streams, shards, epochs, nodes, actors, traces.
 
 An entity (type, id) has one stream in the journal, named ``type/id``, and belongs to one shard. The shard is found by
 hashing that name with BLAKE2b, never with ``hash()``, which differs between processes.

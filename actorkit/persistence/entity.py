@@ -217,7 +217,9 @@ class Entity:
             self._ask_store()
         else:
             # Not before all is stored: what lands during the read would be neither in it nor at the gate any more.
-            self._hold(Answer(call, None, None, self.shard.epoch, 0, None, True, Entity._ask_store, confirmed=True))
+            self._hold(
+                Answer(call, None, None, self.shard.epoch, 0, durable=True, confirmed=True, then=Entity._ask_store)
+            )
         return False
 
     def _accepts_driver(self, call: Call[Any], shard: int, epoch: int) -> bool:
