@@ -43,7 +43,7 @@ class Answer(msgspec.Struct, eq=False):
     no entity by itself, so that one which has ended is freed although this still waits there."""
     confirmed: bool | None = None
     """The check of ownership for an answer from memory without a valid lease. ``False``: the store has been asked;
-    ``True``: it has confirmed that the shard was still ours when the call had been handled (``True``)."""
+    ``True``: it has confirmed that the shard was still ours when the call had been handled."""
     lost: bool = False
     """True if its append is surely not stored."""
     refused: str = ""
@@ -92,4 +92,19 @@ def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list
     answered = {answer.call for answer in true if answer.then is None}
     # Where the activation has ended among messages that came together, the others are still to be handled.
     again.update((answer.call, None) for answer in true if answer.call not in answered)
+    _renew_notes(true)
     return true, list(again)
+
+
+def _renew_notes(answers: list[Answer]) -> None:
+    """Gives the appends that are to be stored again the newest note on their run.
+
+    No sequence holds an append without events in its place: later ones may have overtaken it. Its own note would then
+    say of a run that has ended that it is running.
+    """
+    newest = None
+    for answer in reversed(answers):
+        if answer.append is not None and answer.append.run is not None:
+            newest = newest or answer.append.run
+            if not answer.durable:
+                answer.append = msgspec.structs.replace(answer.append, run=newest)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from actorkit import PersistentActor, published
 from actorkit.errors import HandlerFailed
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.protocols import Append, NewEvent, RunNote
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import is_value
@@ -98,6 +98,18 @@ def test_what_is_settled_as_true_has_seen_only_what_is_stored_and_all_else_runs_
             assert answer.ending is None
             assert answer.durable or not events
             assert answer.durable or answer.append is not None, "it is to be stored again"
+
+
+@given(st.lists(st.tuples(st.integers(0, 1), st.just(True), st.sampled_from(Fate)), max_size=6))
+@example([(0, True, Fate.LOST_IN_DOUBT), (1, True, Fate.STORED)])
+def test_what_is_stored_again_brings_back_no_older_note_on_a_run(steps: list[tuple[int, bool, Fate]]) -> None:
+    line = Line(steps)
+    for number, answer in enumerate(line.answers):
+        assert answer.append is not None
+        answer.append = msgspec.structs.replace(answer.append, run=RunNote("running", active=True, tries=number))
+    true, _ = settle(line.answers, line.sequence)
+    notes = [(answer.append.run, answer.durable) for answer in true if answer.append is not None]
+    assert all(note == notes[-1][0] for note, durable in notes if not durable)
 
 
 def test_a_call_of_which_only_a_part_is_stored_runs_again_once() -> None:
