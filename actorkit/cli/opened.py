@@ -73,7 +73,7 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
 
 
 def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
-    """The same for one that is not open."""
+    """Runs ``work`` with a store that is not open yet."""
 
     async def run() -> None:
         store = store_of(url)

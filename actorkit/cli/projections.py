@@ -36,7 +36,7 @@ _STILL_S = 30.0
 
 
 def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
-    """``work`` gets the engine, and the module of what is kept beside the tables."""
+    """Runs ``work`` with the engine, and the module of what is kept beside the tables."""
     try:
         from sqlalchemy.exc import SQLAlchemyError
 
@@ -61,7 +61,7 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
 
 
 def _with_both(database: str, journal: str, work: Callable[[Any, Any, Store], Awaitable[None]]) -> None:
-    """The same with a journal that exists."""
+    """Runs ``work`` as ``_with_database`` does, and with a journal that exists."""
 
     async def opened(engine: Any, kept: Any) -> None:
         store = store_of(journal)

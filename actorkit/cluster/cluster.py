@@ -144,7 +144,7 @@ class Cluster:
         return self._clock.lease_s() < self._valid_until_s
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """``changed`` is called when ``members`` or ``owned`` may have changed, on the loop. It must not raise, nor
+        """Has ``changed`` called when ``members`` or ``owned`` may have changed, on the loop. It must not raise, nor
         take long."""
         self._subscribers[changed] = None
 
@@ -196,13 +196,13 @@ class Cluster:
     # ----------------------------------------------------------------------------------------------------- inputs
 
     def connected(self, address: str) -> None:
-        """A fact from remoting: there is a connection to that address."""
+        """Notes that there is a connection to that address."""
         self._connected.add(address)
         self._core.connected(address)
         self._tell()
 
     def lost(self, address: str) -> None:
-        """A fact from remoting: the connection to an address broke, or none can be made."""
+        """Notes that the connection to an address broke, or none can be made."""
         self._connected.discard(address)
         self._core.lost(self._clock.lease_s(), address)
         self._tell()

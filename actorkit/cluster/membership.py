@@ -175,7 +175,7 @@ class Membership:
         self._look_around()
 
     def lost(self, now_s: float, address: str) -> None:
-        """The connection to that address is gone, or none can be made."""
+        """Notes that the connection to that address is gone, or none can be made."""
         if address in self._connected:
             self._connected.remove(address)
             self._look_around()
@@ -191,7 +191,7 @@ class Membership:
         self.look(now_s)
 
     def look(self, now_s: float) -> None:
-        """Something has changed, here or in the store."""
+        """Asks the store soon, since something has changed here or there."""
         self._is_behind = True
         self._wake_s = min(self._wake_s, now_s)
 
@@ -209,7 +209,7 @@ class Membership:
         return Announcement(str(self.myself.node), _encode((self.myself, self._shards)), not self._there, gone, is_news)
 
     def answered(self, now_s: float, present: Sequence[Presence]) -> None:
-        """The store's answer to the last announcement."""
+        """Takes the store's answer to the last announcement."""
         me = str(self.myself.node)
         if all(each.member != me for each in present):
             self.over = "the others have seen it stand still for as long as a lease lasts"

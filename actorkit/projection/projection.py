@@ -48,7 +48,7 @@ class Projection:
     def __init_subclass__(
         cls, *, name: str | None = None, version: int = 1, entities: Sequence[type[Any]] = (), **options: Any
     ) -> None:
-        """``entities`` says whose events are meant; else all that have them."""
+        """Declares a projection of the events of ``entities``, or else of all that have them."""
         super().__init_subclass__(**options)
         if version < 1:
             raise DeclarationError(f"the version of {cls.__qualname__} must be at least 1, not {version}")

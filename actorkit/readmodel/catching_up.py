@@ -77,12 +77,12 @@ class CatchingUp:
         return bool(self._streams)
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """The shard is owned under this epoch, and its newest record is at that position."""
+        """Notes that the shard is owned under this epoch, and that its newest record is at that position."""
         self._shards[shard] = _TakenOver(epoch, head, self._loop.time())
         self._begin()
 
     def read_entity(self, stream: str) -> None:
-        """The entity is to be read as soon as that can be done."""
+        """Has the entity read as soon as that can be done."""
         self._streams[stream] = object()
         self._begin()
 

@@ -24,7 +24,7 @@ class ChangeLog:
         self._sleepers: set[Callable[[], None]] = set()
 
     def note(self, key: str) -> None:
-        """The key has changed."""
+        """Records a change of the key."""
         self.newest += 1
         self._numbers.pop(key, None)
         self._numbers[key] = self.newest

@@ -157,11 +157,11 @@ class Document(Copy):
         return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
 
     def changed(self, key: str) -> None:
-        """The key has a newer value."""
+        """Notes that the key has a newer value."""
         self._unwritten[key] = None
 
     def reached(self, position: int) -> None:
-        """The entries show the shard's log up to here."""
+        """Notes that the entries show the shard's log up to here."""
         if position > self.position:
             self.position = position
             self._unwritten[_MARKER] = None

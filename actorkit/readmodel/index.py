@@ -86,7 +86,7 @@ class _KeysInRange:
 
 class _FieldIndex(Protocol):
     def put(self, key: str, before: Any, after: Any) -> None:
-        """The entry's value was ``before`` and is ``after`` now; ``None``: there was or is no entry."""
+        """Moves an entry from the value ``before`` to ``after``; ``None``: there was or is no entry."""
         ...
 
     def select(self, wanted: Any) -> Selection:
@@ -191,7 +191,7 @@ class _ByWindow:
         self._starts_by_class: dict[int, tuple[set[tuple[int, str]], Order]] = {}
 
     def refresh(self, key: str) -> None:
-        """The entry has changed; the fields' own indexes know already."""
+        """Updates an entry that has changed, after the fields' own indexes."""
         start, end = self._starts.get(key), self._ends.get(key)
         new = None if start is None or end is None else (max(0, end - start).bit_length(), start)
         old = self._class_of.get(key)
@@ -298,7 +298,7 @@ class Indexes(Generic[V]):
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
-        """The entry's value was ``before`` and is ``after`` now; ``None``: there was or is no entry."""
+        """Moves an entry from the value ``before`` to ``after``; ``None``: there was or is no entry."""
         if before is None:
             self._order.add(key)
         elif after is None:

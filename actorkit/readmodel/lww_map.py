@@ -129,7 +129,7 @@ class LwwMap(Generic[V]):
         return self._log
 
     def unsubscribe(self) -> None:
-        """One subscriber less."""
+        """Removes a subscriber."""
         self._subscribers -= 1
 
     def close(self) -> None:

@@ -134,7 +134,7 @@ class ReadModel:
     # -------------------------------------------------------------------------------------------------------- changing
 
     def publish(self, shard: int, type: str, view: str, id: str, sequence: int, shown: Shown | None) -> None:
-        """An entity has committed: one of this process, or one that was read from the journal."""
+        """Takes the value of an entity that has committed, in this process or as read from the journal."""
         table = self._tables.get(type, view)
         if table is None:
             return
@@ -151,6 +151,6 @@ class ReadModel:
         self.replicator.begin(shard, epoch, head)
 
     def unread(self, pid: PersistenceId) -> None:
-        """An entity has left memory because it could not be read: what it committed last it may not have published."""
+        """Notes an entity that left memory unread: it may not have published what it committed last."""
         if pid.type in self._types:
             self._catching_up.read_entity(str(pid))

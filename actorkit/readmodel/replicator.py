@@ -103,7 +103,7 @@ class Replicator:
     # ---------------------------------------------------------------------------------------------------------- others
 
     def peers_are(self, addresses: Iterable[str]) -> None:
-        """The addresses of all other nodes that can be reached."""
+        """Takes the addresses of all other nodes that can be reached."""
         self._do(self._core.peers_are(addresses, self._clock.lease_s()))
 
     def connected(self, address: str) -> None:

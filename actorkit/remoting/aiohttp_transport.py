@@ -93,7 +93,7 @@ class _Stranger(asyncio.Protocol):
             self._deadline.cancel()
 
     def trust(self) -> None:
-        """The handshake is over: no limit but that on frames."""
+        """Lifts all limits but that on frames, once the handshake is over."""
         self._bytes_left = None
 
 

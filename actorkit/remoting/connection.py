@@ -47,11 +47,11 @@ class ConnectionOwner(Protocol):
     """The owner of a connection, which decides about the peer and is told of each change."""
 
     def met(self, connection: Connection) -> None:
-        """The other end has said who it is: ``association.prove`` or ``end``."""
+        """Answers a peer that has said who it is: by ``association.prove`` or ``end``."""
         ...
 
     def judge(self, connection: Connection) -> None:
-        """The other end has proved itself: ``association.accept`` or ``refuse``."""
+        """Answers a peer that has proved itself: by ``association.accept`` or ``refuse``."""
         ...
 
     def opened(self, connection: Connection) -> None:
@@ -152,7 +152,7 @@ class Connection:
                 self._put(frame)
 
     def send_batch(self, payloads: Sequence[bytes]) -> None:
-        """One frame with these messages."""
+        """Sends one frame with these messages."""
         self.prompt = False
         self._counters.messages_sent += len(payloads)
         self._put(self.association.seal_batch(self._loop.time(), payloads))

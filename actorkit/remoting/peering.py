@@ -49,11 +49,11 @@ class Upper(Protocol):
         ...
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
-        """A receiver has raised."""
+        """Reports a receiver that has raised."""
         ...
 
     def tell(self, event: PeerEvent) -> None:
-        """Something has become of a peer. Does not raise."""
+        """Reports what has become of a peer. Does not raise."""
         ...
 
 
@@ -293,7 +293,7 @@ class Peering:
             dial.task.cancel()
 
     def met(self, connection: Connection) -> None:
-        """A node has answered our attempt."""
+        """Handles a node's answer to our attempt to connect."""
         address, dial = next((each for each in self._dials.items() if each[1].connection is connection), ("", None))
         peer = connection.association.peer
         assert peer is not None
@@ -305,7 +305,7 @@ class Peering:
             self._rename(self.routes[address], peer.address)
 
     def _rename(self, route: Route, address: str) -> None:
-        """The node calls itself by another address: what waits for it goes there."""
+        """Moves what waits for a node to the address by which it calls itself."""
         old = route.address
         self._abandon(old, f"it is known as {address}")
         del self.routes[old]
@@ -332,7 +332,7 @@ class Peering:
         return admitted
 
     def opened(self, connection: Connection) -> None:
-        """The handshake is over: there is a connection."""
+        """Puts a connection to use, once its handshake is over."""
         peer = connection.association.peer
         assert peer is not None
         self._strangers.pop(connection, None)
@@ -352,7 +352,7 @@ class Peering:
         self.drain(connection)
 
     def judge(self, connection: Connection) -> None:
-        """A peer has proved itself: whether its connection becomes the one there is."""
+        """Decides whether the connection of a peer that has proved itself becomes the one to use."""
         association = connection.association
         peer, incoming = association.peer, association.incoming
         assert peer is not None
@@ -413,7 +413,7 @@ class Peering:
         _log.warning("remoting.message_dropped", peer=str(peer and peer.node), count=len(errors), error=str(errors[0]))
 
     def ended(self, connection: Connection) -> None:
-        """A connection, or an attempt at one, is over."""
+        """Handles the end of a connection, or of an attempt at one."""
         association = connection.association
         peer, why = association.peer, association.why
         if connection in self._strangers:

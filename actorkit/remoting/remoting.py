@@ -88,7 +88,7 @@ class Remoting:
         self.receivers[message_type] = receive
 
     def subscribe(self, changed: Callable[[PeerEvent], None]) -> None:
-        """``changed`` is told what becomes of peers, in order with the messages that come from them."""
+        """Has ``changed`` told what becomes of peers, in order with the messages that come from them."""
         self._subscribers.append(changed)
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0, *, urgent: bool = False) -> bool:
@@ -140,7 +140,7 @@ class Remoting:
         await self._peering.stop()
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
-        """A receiver has raised: a defect, which stays its own."""
+        """Reports a receiver that has raised; the defect affects no other."""
         self.counters.receivers_failed += 1
         _log.error("remoting.receiver_failed", message=type(message).__qualname__, exc_info=error)
 

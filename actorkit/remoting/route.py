@@ -46,7 +46,7 @@ class Backoff:
         return longest_s * (1.0 - self._uniform() / 2)
 
     def succeeded(self) -> None:
-        """The next failure is the first one again."""
+        """Resets the count of failures."""
         self._failures = 0
 
 

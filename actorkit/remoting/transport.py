@@ -25,7 +25,7 @@ class Link(Protocol):
         ...
 
     def trust(self) -> None:
-        """The other end is known now: limits for strangers no longer hold."""
+        """Lifts the limits for strangers, once the other end is known."""
         ...
 
     def close(self, *, abort: bool = False) -> None:
@@ -37,7 +37,7 @@ class LinkHandler(Protocol):
     """The receiver of a link's frames and events."""
 
     def received(self, frame: bytes) -> None:
-        """A frame has come. After ``Link.close`` none does."""
+        """Takes a frame. Not called after ``Link.close``."""
         ...
 
     def writable(self) -> None:
@@ -45,7 +45,7 @@ class LinkHandler(Protocol):
         ...
 
     def closed(self, why: str) -> None:
-        """The link is gone, by itself or by the other end. Told once; nothing comes after it."""
+        """Notes that the link is gone, by itself or by the other end. Called once, and last."""
         ...
 
 

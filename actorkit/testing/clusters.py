@@ -141,7 +141,7 @@ class SimulatedCluster:
         return self.world.node(name)
 
     def crash(self, node: str) -> None:
-        """The node's process is gone, at once. It stays down until ``start``, or ``heal``."""
+        """Kills the node's process. It stays down until ``start``, or ``heal``."""
         self.world.node(node).crash("by the test")
 
     def start(self, node: str) -> None:
@@ -153,7 +153,7 @@ class SimulatedCluster:
         self.begin("partition", node)
 
     def begin(self, kind: str, node: str = "", *, intensity: float = 0.5) -> None:
-        """Any fault of ``simulation.faults.CATALOGUE`` begins, and lasts until ``heal``."""
+        """Begins any fault of ``simulation.faults.CATALOGUE``, which lasts until ``heal``."""
         end = INJECTIONS[kind](self.world, Fault(kind, self.world.loop.now_s, 0.0, node, intensity))
         if end is not None:
             self._ends.append(end)

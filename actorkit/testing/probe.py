@@ -93,7 +93,7 @@ class Probe(Actor[Any]):
         return message
 
     async def expect_nothing(self, *, for_s: float) -> None:
-        """No message that has not been asked for is there, and none comes within ``for_s`` seconds."""
+        """Asserts that no message waits, and that none comes within ``for_s`` seconds."""
         __tracebackhide__ = True
         if await self._has_come(for_s):
             raise AssertionError(f"{self._name}: expected nothing, and there came\n{indented(numbered(self._unread))}")

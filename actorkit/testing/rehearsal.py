@@ -177,7 +177,7 @@ class _RehearsedEntity:
         return f"{self.ids_made:032x}"
 
     def check_lane(self, target: str) -> None:
-        """Nobody is behind with anything here."""
+        """Accepts every message: no lane is ever full here."""
 
 
 def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = None) -> Rehearsed:

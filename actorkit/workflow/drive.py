@@ -195,7 +195,7 @@ class Drive:
             self._ask_signals()
 
     def close(self) -> None:
-        """The run is not under way here any more; what its steps come to is for the next drive."""
+        """Drops the run from memory; the outcomes of its open steps are for the next drive."""
         if self._closed:
             return
         self._closed = True
@@ -310,7 +310,7 @@ class Drive:
     # ----------------------------------------------------------------------------------------------------- what is next
 
     def signalled(self) -> None:
-        """The history has new signals."""
+        """Notes that the history has new signals."""
         self._has_signals = True
         if self._runs and not self._leaving:
             self._ask_signals()
@@ -335,7 +335,7 @@ class Drive:
             self._ask_signals()
 
     def _go_on(self) -> None:
-        """The body waits: what it has asked for is begun, and what that rests on is stored."""
+        """Begins the steps that the waiting body has asked for, and stores what they rest on."""
         execution = self._execution
         if self._closed or self._leaving:
             return
@@ -516,7 +516,7 @@ class Drive:
         self._go_on()
 
     def _try_again(self, step: Step[Any], tries: int, error: BaseException | None, again: Callable[[], None]) -> None:
-        """Something technical went wrong: that is no outcome."""
+        """Repeats a step later: a technical failure is no outcome."""
         settings = self._services.settings
         delay_s = min(settings.retry_first_s * 2.0 ** min(tries - 1, 30), settings.retry_max_s)
         if tries >= _SHOWN_TRIES:
@@ -644,7 +644,7 @@ class Drive:
                 self._services.take_up_again(self._stream, 0, _NEVER)
 
     def _end(self, ending: Ending) -> None:
-        """The body has ended."""
+        """Stores how the body has ended."""
         not_undone = tuple(self._execution.not_undone)
         if isinstance(ending, Failed):
             self._hold(_text_of(ending.error))

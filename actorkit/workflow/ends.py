@@ -112,7 +112,7 @@ class Ends(Follower):
                 self._waiting.pop(stream, None)
 
     def ended(self, stream: str, result: bytes, refusal: bytes) -> None:
-        """A run has ended here, and that is durable."""
+        """Tells those who wait for a run that it has ended here, durably."""
         self._told(stream, result, refusal)
         for address in self._followed.pop(stream, ()):
             self._remoting.send(address, RunEnded(stream, result, refusal))

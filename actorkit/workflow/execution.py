@@ -304,7 +304,7 @@ class Execution(Follower):
         return [step for step in asked if step.outcome is None]
 
     def close(self) -> None:
-        """The body leaves memory."""
+        """Drops the body from memory."""
         self._closed = True
         for undo in self._undos:
             undo.drop()
@@ -347,7 +347,7 @@ class Execution(Follower):
     # ----------------------------------------------------------------------------------------------- what the body does
 
     def look_at_clock(self) -> None:
-        """The body knows the time: what it asks for next may depend on it."""
+        """Notes that the body has read the time: what it asks for next may depend on it."""
         self.rests_on = self.told
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
@@ -378,7 +378,7 @@ class Execution(Follower):
         return step
 
     def say(self, part: bytes) -> None:
-        """The body publishes something."""
+        """Publishes a part for the body."""
         self.said += 1
         self.on_said(part)
 
@@ -411,7 +411,7 @@ class Execution(Follower):
     # ------------------------------------------------------------------------------------------------------ how it ends
 
     def _returned(self, main: asyncio.Task[Any]) -> None:
-        """The body has ended: what it leaves behind is brought to its end, too."""
+        """Takes the body's ending, and winds up the tasks and undos that it leaves behind."""
         if self._closed:
             return
         error = CancelledError() if main.cancelled() else main.exception()

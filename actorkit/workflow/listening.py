@@ -134,7 +134,7 @@ class Listening:
             self._remoting.send(address, told)
 
     def changed(self, stream: str) -> None:
-        """A run has said something, or has ended, or is not under way here any more."""
+        """Wakes the listeners of a run that has published, has ended, or is not under way here any more."""
         for future in self._listeners.pop(stream, ()):
             if not future.done():
                 future.set_result(None)

@@ -59,12 +59,12 @@ class Tail:
         """The parts that the body has published meanwhile."""
 
     def say(self, part: bytes) -> None:
-        """The body says something."""
+        """Adds a part from the body."""
         (self._later if self._source else self.parts).append(part)
         self.changed()
 
     def publish(self, source: str, part: bytes) -> None:
-        """A step says something. Raises ``RuntimeError`` where another one does: nobody could tell them apart."""
+        """Adds a part from a step. Raises ``RuntimeError`` while another step publishes: their parts would mix."""
         if not self._source:
             self._source, self._begun, self._size = source, len(self.parts), 0
         elif source != self._source:
@@ -76,7 +76,7 @@ class Tail:
         self.changed()
 
     def ended(self, source: str, *, again: bool) -> None:
-        """A step has ended; ``again``: it begins anew, and what it has said does not count."""
+        """Ends the parts of a step; ``again``: it begins anew, and they do not count."""
         if source != self._source:
             return
         if again:

@@ -128,7 +128,7 @@ class Run:
         raise Again(workflow.beginning(*args, **kwargs))
 
     def commit(self) -> None:
-        """The decision has been made: what was done stays, and the run cannot be cancelled any more.
+        """Makes the run final: what was done stays, and it cannot be cancelled any more.
 
         What comes after it must not be refused: a refusal then holds the run.
         """

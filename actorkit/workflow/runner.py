@@ -132,7 +132,7 @@ class Runner:
     # ------------------------------------------------------------------------------------------------ what is to go on
 
     def served(self, shard: Shard) -> None:
-        """A shard has come to be served here: its runs may be left in the middle."""
+        """Looks for unfinished runs in a shard that has come to be served here."""
         self._unread[shard.shard] = None
         self._has_unread.set()
 
@@ -143,7 +143,7 @@ class Runner:
                 drive.start_over()
 
     def decided(self, append: Append) -> None:
-        """The history of a run has stored something."""
+        """Acts on what the history of a run has stored: its end, a signal, or that it is to go on."""
         note, stream = append.run, append.stream
         assert note is not None
         began: Began | None = None
@@ -201,7 +201,7 @@ class Runner:
         return None if drive is None else drive.tail
 
     def left(self, stream: str) -> None:
-        """A run is not under way here any more."""
+        """Frees the place of a run that is not under way here any more."""
         self._drives.pop(stream, None)
         if len(self._drives) < self.settings.runs_max:
             self._has_room.set()

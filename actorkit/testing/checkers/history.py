@@ -246,7 +246,7 @@ class Recorder:
         self._complete(number, Outcome.UNKNOWN, why, at_us)
 
     def failed(self, number: int, error: BaseException, *, at_us: int) -> None:
-        """The call raised this. Anything but the errors that promise something counts as an unknown outcome."""
+        """Records an error. Anything but the errors that promise something counts as an unknown outcome."""
         if isinstance(error, Rejected):
             self.rejected(number, error.code, error.details, at_us=at_us)
         elif isinstance(error, Overloaded | Unavailable):

@@ -127,7 +127,7 @@ class Disk:
         self._replay()
 
     def restore(self, length: int) -> None:
-        """An older copy takes its place: what came after its first ``length`` writes is gone."""
+        """Goes back to an older copy: what came after its first ``length`` writes is gone."""
         del self._writes[max(1, length) :]
         self.generation += 1
         self.sync()

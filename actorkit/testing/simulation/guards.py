@@ -170,7 +170,7 @@ _NOW = _Guarded(datetime.datetime, "datetime", ("now", "utcnow"), Reach.CLOCK)
 
 
 def _replace_in_datetime(methods: dict[str, Any]) -> None:
-    """``datetime`` is a type that refuses to be changed, so its dictionary is changed behind its back."""
+    """Changes the dictionary of ``datetime`` directly, since the type refuses to be changed."""
     gc.get_referents(datetime.datetime.__dict__)[0].update(methods)
     ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
 

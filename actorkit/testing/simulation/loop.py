@@ -165,7 +165,7 @@ class SimulatedLoop(BareLoop):
         process.deferred.clear()
 
     def retime(self, clock: MachineClock) -> None:
-        """The clock has changed its rate or has stood still: timers of its processes come due at other times now."""
+        """Moves the timers of the processes whose clock has changed its rate or has stood still."""
         timers = self._timers
         for place, (_, number, call) in enumerate(timers):
             if call.process.clock is clock and call.local_s:

@@ -140,7 +140,7 @@ class Network:
     # ---------------------------------------------------------------------------------------------------------- links
 
     def cut(self, source: str, target: str, why: str = "partition") -> None:
-        """Between two machines nothing passes in this direction until it is mended as often as it was cut.
+        """Cuts the link between two machines in this direction, until it is mended as often as it was cut.
 
         What is on its way is lost.
 

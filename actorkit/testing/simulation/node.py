@@ -136,7 +136,7 @@ class Node:
             self._loop.call_in(self._loop.world, delay_s, self.start)
 
     def crash(self, why: str) -> None:
-        """The process is gone, at once. ``start`` starts another one."""
+        """Kills the process. ``start`` starts another one."""
         if self.process.alive:
             self._trace.note(f"{self.name}: dies, {why}")
             self._loop.crash(self.process)

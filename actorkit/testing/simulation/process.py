@@ -74,11 +74,11 @@ class MachineClock:
         self.rate = rate
 
     def jump(self, seconds: float) -> None:
-        """Somebody sets the wall clock."""
+        """Sets the wall clock."""
         self._wall_us += int(seconds * 1e6)
 
     def sleep(self) -> None:
-        """The machine is suspended; its processes are to be paused."""
+        """Suspends the machine; its processes are to be paused."""
         self._rebase()
         self._asleep = True
 

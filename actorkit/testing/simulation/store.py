@@ -213,7 +213,7 @@ class SimulatedStore:
             self.loop.call_in(self._process, delay_s, self._arrive, request)
 
     def _lose(self, request: StoreRequest) -> None:
-        """Nobody will answer it: its caller finds out by itself."""
+        """Drops a request without an answer: its caller finds out by itself."""
         self._open_requests.pop(request, None)
         self._lost[request] = None
         limit_s = self.settings.append_timeout_s if request.method == "append" else self.settings.timeout_s
@@ -401,7 +401,7 @@ class SimulatedStore:
     # ---------------------------------------------------------------------------------------------- crashes and copies
 
     def crash(self) -> None:
-        """The machine dies: a random part of what was not synced is lost, and every connection breaks."""
+        """Kills the machine: a random part of what was not synced is lost, and every connection breaks."""
         if not self.up:
             return
         self.loop.crash(self._process)
@@ -438,14 +438,14 @@ class SimulatedStore:
             self._answer(request, request.broken("the connection to the store broke"))
 
     def restore(self, length: int) -> None:
-        """An older copy takes over, that of the first ``length`` writes. All connections of before are dead."""
+        """Goes back to an older copy, that of the first ``length`` writes, and breaks all connections."""
         self.crash()
         self.disk.restore(length)
         self.note(f"store: goes back to write {self.disk.length}, generation {self.disk.generation}")
         self.start()
 
     def steal(self, shards: list[int], *, owner: str) -> None:
-        """Somebody says that the owners of these shards are gone, although they are not, and takes all that they have:
+        """Declares the owners of these shards gone, although they are not, and takes all that they have:
         two now believe they own it.
 
         Whoever it is writes nothing, and is never heard of again. So the others leave it what it has until it has stood

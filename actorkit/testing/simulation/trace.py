@@ -24,7 +24,7 @@ class WorldTrace:
         """Called with each line, as for printing a whole run."""
 
     def note(self, line: str) -> None:
-        """One thing that has happened."""
+        """Records one thing that has happened."""
         now_s = self._now_s()
         self._hash.update(line.encode())
         self._lines.append((now_s, line))
@@ -32,7 +32,7 @@ class WorldTrace:
             self.watch(now_s, line)
 
     def aside(self, line: str) -> None:
-        """Something worth reading whose words are not the same in every run, such as a traceback."""
+        """Records something whose words are not the same in every run, such as a traceback."""
         self._lines.append((self._now_s(), line))
         if self.watch is not None:
             self.watch(self._now_s(), line)

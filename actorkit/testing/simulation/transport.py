@@ -272,7 +272,7 @@ class _SimulatedLink:
             self._transport.put(self._target, _Segment("ack", self.connection, self._expected), self.order)
 
     def broke(self, why: str) -> None:
-        """The system says that it is over."""
+        """Ends the link, as when the operating system reports it broken."""
         handler, self.handler = self.handler, None
         self._forget()
         if self.connecting is not None and not self.connecting.done():

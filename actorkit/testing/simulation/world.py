@@ -155,7 +155,7 @@ class World(Machines):
     # ------------------------------------------------------------------------------------------------------- findings
 
     def allow_errors(self, pattern: str) -> None:
-        """Logged errors in whose line this regular expression is found are meant to be: they are no findings.
+        """Allows logged errors in whose line this regular expression is found: they are no findings.
 
         A line is the event's name, its facts and its exception, as in
         ``entity.handler_failed handler=reserve entity=pool/p command=c-7 ValueError('...')``. Earlier ones count too.
