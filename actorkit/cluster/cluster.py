@@ -271,13 +271,13 @@ class Cluster:
                 return
 
     def _say_joining(self) -> None:
-        """Nobody who has died is waited for any more, so that this may last."""
+        """Logs now and then why joining takes long."""
         if (why := self.joining_state) and self._clock.lease_s() >= self._say_joining_s:
             self._say_joining_s += _SAY_AGAIN_S
             _log.warning("cluster.still_joining", why=why)
 
     def _say_shared(self) -> None:
-        """Such nodes exclude each other and join again, for ever, which is no news."""
+        """Logs nodes that share an address, once: they exclude each other and join again, for ever."""
         shared = self._core.shared_addresses
         if shared and shared != self._said_shared:
             self._said_shared = shared

@@ -119,8 +119,17 @@ class Decision(msgspec.Struct, eq=False):
         entity = self.entity
         entity_type = entity.entity_type
         for event in events:
-            new, stored, apply = entity_type.emitted(event)
-            self.events.append(new)
+            cls = type(event)
+            if cls not in entity_type.events:
+                raise DeclarationError(
+                    f"{entity_type.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
+                    "PersistentActor[State, Events]"
+                )
+            version, apply = cls.event_version, entity_type.state.appliers[cls]
+            payload, stored = entity_type.codec.encode(event)
+            if cls.event_downcaster is not None:
+                version, payload, stored = entity_type.codec.lower(stored, payload)
+            self.events.append(NewEvent(cls.event_name, version, payload))
             try:
                 if apply(entity.state, stored) is not None:
                     raise DeclarationError(f"{apply.__qualname__} returned something: it is to change the state")

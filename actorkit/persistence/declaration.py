@@ -8,7 +8,7 @@ annotations.
 from __future__ import annotations
 
 import types
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
@@ -18,7 +18,7 @@ from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.events import Event, EventCodec, unfit
+from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.forms import Form, form_of
 from actorkit.persistence.published import Published
 from actorkit.persistence.signatures import Signature
@@ -52,38 +52,12 @@ class EntityType:
         self.codec = EventCodec(dict.fromkeys((*events, *state.appliers)))
         self.handlers = _handlers(cls, namespace)
         self.published = _published(cls, namespace)
-        self._apply: dict[type[Event], Callable[[Any, Any], None]] = dict(state.appliers)
-        self._emitted = {
-            event: (event.event_name, event.event_version, self.codec.encodings[event], self._apply[event])
-            for event in events
-        }
         self._known = {
             (event.event_name, event.event_version): (self.codec.encodings[event].decode, apply)
-            for event, apply in self._apply.items()
+            for event, apply in state.appliers.items()
         }
         self._known["", 0] = _nothing, _nothing
         """The decoder and the applier of each event in its current version, without a detour."""
-
-    def emitted(self, event: Event) -> tuple[NewEvent, Event, Callable[[Any, Any], None]]:
-        """An event as it is stored, as whoever reads it will see it, and what applies it.
-
-        Raises ``DeclarationError``.
-        """
-        cls = type(event)
-        known = self._emitted.get(cls)
-        if known is None:
-            raise DeclarationError(
-                f"{self.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
-                "PersistentActor[State, Events]"
-            )
-        name, version, encoding, apply = known
-        try:
-            payload, stored = encoding.store(event)
-        except TypeError as error:
-            raise unfit(event, error) from error
-        if cls.event_downcaster is not None:
-            version, payload, stored = self.codec.lower(stored, payload)
-        return NewEvent(name, version, payload), stored, apply
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:
@@ -140,7 +114,7 @@ class EntityType:
                         apply(state, decode(payload))
                     else:
                         event = self.codec.decode(*kind, payload)
-                        self._apply[type(event)](state, event)
+                        self.state.appliers[type(event)](state, event)
         except Exception as error:  # noqa: BLE001 - raised below
             failure = error
         else:

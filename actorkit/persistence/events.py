@@ -22,7 +22,7 @@ from actorkit.errors import DeclarationError, EventError, UndecodableEvent, Unkn
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.persistence.meaning import altered
 
-__all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "unfit", "upcasts"]
+__all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
@@ -189,7 +189,7 @@ class EventCodec:
         try:
             return encoding.store(event)
         except TypeError as error:
-            raise unfit(event, error) from error
+            raise DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}") from error
 
     def lower(self, event: Event, payload: bytes) -> tuple[int, bytes, Any]:
         """An encoded event in the version that ``downcasts`` declares, and as it will be read from that.
@@ -251,11 +251,6 @@ class EventCodec:
                 raise refuse(UndecodableEvent, f"{_named(upcaster, step)} returned {what}, not the event's members")
             members = lifted
         return msgspec.convert(members, event)
-
-
-def unfit(event: Event, error: TypeError) -> DeclarationError:
-    """Returns the error for an event that its encoding refuses."""
-    return DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}")
 
 
 def _named(upcaster: Upcaster, step: int) -> str:

@@ -13,6 +13,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.effects import Effects
 from actorkit.sharding.handoff import (
     Acquire,
     AskNow,
@@ -37,7 +38,6 @@ from actorkit.sharding.shard import Shard
 
 __all__ = ["ClusterSharding"]
 
-_TIMER_MIN_S = 0.001
 _POLL_S = 0.01
 """The interval at which a leaving node checks whether it is done."""
 
@@ -76,9 +76,8 @@ class ClusterSharding:
             margin_s=settings.remote_margin_s,
         )
         self.handoffs = Handoffs(address, shards, settings=settings, quiet=region.idle)
-        self._timer: asyncio.TimerHandle | None = None
+        self._effects = Effects(self.handoffs, self._do)
         self._telling: asyncio.Handle | None = None
-        self._carrying_out = False
         self.tenures: dict[int, int] = {}
         """Shards whose calls are taken here, each with its tenure."""
         self.handed_off = 0
@@ -95,9 +94,9 @@ class ClusterSharding:
         cluster.subscribe(self._changed)
 
     def close(self) -> None:
-        for handle in (self._timer, self._telling):
-            if handle is not None:
-                handle.cancel()
+        self._effects.cancel_timer()
+        if self._telling is not None:
+            self._telling.cancel()
         self.router.close()
 
     async def hand_over(self) -> None:
@@ -124,11 +123,11 @@ class ClusterSharding:
     def acquired(self, shard: Shard) -> None:
         self.taken += shard.unbroken_since == shard.epoch
         self.handoffs.acquired(self._loop.time(), shard.shard, shard.unbroken_since)
-        self._carry_out()
+        self._effects.carry_out()
 
     def lost(self, shard: Shard) -> None:
         self.handoffs.lost(self._loop.time(), shard.shard)
-        self._carry_out()
+        self._effects.carry_out()
 
     def confirmed(self) -> None:
         self._region.leases.confirmed()
@@ -154,12 +153,12 @@ class ClusterSharding:
         self.router.told(address, shards.items())
         for shard, tenure in shards.items():
             self.handoffs.told(self._loop.time(), shard, tenure)
-        self._carry_out()
+        self._effects.carry_out()
 
     def _released(self, peer: Peer, message: ShardReleased) -> None:
         if message.shard < self._shards:
             self.handoffs.offered(message.shard)
-            self._carry_out()
+            self._effects.carry_out()
 
     def _changed(self) -> None:
         """Handles a change of the members, or of what they say of themselves."""
@@ -177,25 +176,9 @@ class ClusterSharding:
             self._placed = placed
             placement = place(self._shards, up)
             self.handoffs.placed(self._loop.time(), [None if name is None else up[name] for name in placement])
-            self._carry_out()
+            self._effects.carry_out()
 
     # ------------------------------------------------------------------------------------------------------- effects
-
-    def _carry_out(self) -> None:
-        if self._carrying_out:
-            return
-        self._carrying_out = True
-        try:
-            while effects := self.handoffs.poll():
-                for effect in effects:
-                    self._do(effect)
-        finally:
-            self._carrying_out = False
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if (wake_s := self.handoffs.wake_s) is not None:
-            self._timer = self._loop.call_at(max(wake_s, self._loop.time() + _TIMER_MIN_S), self._tick)
 
     def _do(self, effect: ShardEffect) -> None:
         region, number = self._region, effect.shard
@@ -241,13 +224,8 @@ class ClusterSharding:
         for address in sorted(self._connected):
             self._remoting.send(address, ShardsOwned(shards))
 
-    def _tick(self) -> None:
-        self._timer = None
-        self.handoffs.tick(self._loop.time())
-        self._carry_out()
-
     async def _release(self, shard: Shard) -> None:
         await self._region.leases.release([shard])
         self.handed_off += 1
         self.handoffs.released(self._loop.time(), shard.shard)
-        self._carry_out()
+        self._effects.carry_out()

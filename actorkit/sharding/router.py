@@ -1,7 +1,6 @@
 """Router (a shell): carries out what routing decides, for the calls of this process whose shards others may own.
 
-What goes wrong with one call ends that call. After every input the effects are carried out in order; an input that
-comes while this happens (a call that ends and makes its caller send another) is carried out after them.
+What goes wrong with one call ends that call.
 """
 
 from __future__ import annotations
@@ -16,12 +15,11 @@ from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.effects import Effects
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
-from actorkit.sharding.routing import Deliver, Fail, Routing, SendCall
+from actorkit.sharding.routing import Deliver, Effect, Fail, Routing, SendCall
 
 __all__ = ["Router"]
-
-_TIMER_MIN_S = 0.001
 
 
 class Router:
@@ -33,7 +31,7 @@ class Router:
         *,
         remoting: Remoting,
         deliver: Callable[[Call[Any]], None],
-        drives: Callable[[Call[Any]], bool] = lambda call: True,
+        drives: Callable[[Call[Any]], bool],
         look: Callable[[], None],
         margin_s: float,
     ) -> None:
@@ -48,17 +46,13 @@ class Router:
         self._look = look
         self._margin_s = margin_s
         self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.Handle | None = None
-        self._due_s = 0.0
-        """The time when the timer is due."""
-        self._carrying_out = False
+        self._effects = Effects(routing, self._do)
         self.sent = 0
         """Count of calls sent to other nodes, repetitions included."""
 
     def close(self) -> None:
         """Stops sending, and ends the calls that are held back."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._effects.cancel_timer()
         for call in self._routing.give_up():
             call.give_up("its node has stopped")
 
@@ -80,16 +74,16 @@ class Router:
 
     def submit(self, shard: int, call: Call[Any]) -> None:
         self._routing.submit(self._loop.time(), call, shard)
-        self._carry_out()
+        self._effects.carry_out()
 
     def members(self, addresses: Collection[str], *, has_owners: bool) -> None:
         """Takes the addresses of all living members, and whether any of them may own shards."""
         self._routing.members(self._loop.time(), addresses, has_owners=has_owners)
-        self._carry_out()
+        self._effects.carry_out()
 
     def acquired(self, shard: int, tenure: int) -> None:
         self._routing.acquired(shard, tenure)
-        self._carry_out()
+        self._effects.carry_out()
 
     def released(self, shard: int) -> None:
         self._routing.released(shard)
@@ -97,63 +91,37 @@ class Router:
     def told(self, address: str, shards: Iterable[tuple[int, int]]) -> None:
         """Notes that a node owns these shards, each since that tenure."""
         self._routing.told(address, shards)
-        self._carry_out()
+        self._effects.carry_out()
 
     def connected(self, address: str) -> None:
         self._routing.connected(address)
-        self._carry_out()
+        self._effects.carry_out()
 
     def disconnected(self, address: str) -> None:
         self._routing.disconnected(self._loop.time(), address)
-        self._carry_out()
+        self._effects.carry_out()
 
     def returned(self, address: str, message: RemoteReturn) -> None:
         self._routing.returned(self._loop.time(), address, message.numbers, frozenset(message.acted))
-        self._carry_out()
+        self._effects.carry_out()
 
     def answered(self, address: str, message: RemoteReply) -> None:
         call = self._routing.answered(address, message.number)
         if call is not None:
             _end(call, message)
-        self._carry_out()
+        self._effects.carry_out()
 
     # ------------------------------------------------------------------------------------------------------- effects
 
-    def _tick(self) -> None:
-        self._timer = None
-        self._routing.tick(self._loop.time())
-        self._carry_out()
-
-    def _carry_out(self) -> None:
-        if self._carrying_out:
-            return
-        self._carrying_out = True
-        try:
-            while effects := self._routing.poll():
-                for effect in effects:
-                    if type(effect) is SendCall:
-                        self._send_call(effect)
-                    elif type(effect) is Deliver:
-                        self._deliver(effect.call)
-                    elif type(effect) is Fail:
-                        effect.call.fail(effect.error)
-                    else:
-                        self._look()
-        finally:
-            self._carrying_out = False
-        self._wake_later()
-
-    def _wake_later(self) -> None:
-        wake_s = self._routing.wake_s
-        if self._timer is not None:
-            if wake_s is not None and self._due_s <= wake_s:
-                return
-            self._timer.cancel()
-            self._timer = None
-        if wake_s is not None:
-            # Not every loop gives a handle that knows when it is due: uvloop's for the next moment does not.
-            self._due_s = max(wake_s, self._loop.time() + _TIMER_MIN_S)
-            self._timer = self._loop.call_at(self._due_s, self._tick)
+    def _do(self, effect: Effect) -> None:
+        if type(effect) is SendCall:
+            self._send_call(effect)
+        elif type(effect) is Deliver:
+            self._deliver(effect.call)
+        elif type(effect) is Fail:
+            effect.call.fail(effect.error)
+        else:
+            self._look()
 
     def _send_call(self, effect: SendCall) -> None:
         call = effect.call

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from actorkit import (
+    ActorSystem,
     Event,
     PersistentActor,
     Rejected,
@@ -24,8 +25,10 @@ from actorkit import (
     upcasts,
 )
 from actorkit.errors import DeclarationError, HandlerFailed, UndecodableEvent, UnknownEvent, UnknownEventVersion
+from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import EventCodec
+from actorkit.testing import given
 from tests.persistence.actors import Account
 from tests.persistence.kit import Nodes, ScriptedJournal
 
@@ -486,14 +489,13 @@ def test_a_state_inherits_what_it_applies_and_may_override_it() -> None:
             self.times += 1
 
     class LoudDoor(PersistentActor[Loud, Opened | Closed], name="loud-door"):
-        pass
+        @command
+        def slam(self) -> None:
+            self.emit(Opened("x"), Closed("x"))
 
-    entity_type = entity_type_of(LoudDoor)
-    state = entity_type.new_state()
-    for event in (Opened("x"), Closed("x")):
-        _, stored, apply = entity_type.emitted(event)
-        apply(state, stored)
-    assert (state.times, state.open, state.last) == (1, False, "x")
+    given(LoudDoor).when(lambda door: door.slam()).state(
+        lambda state: (state.times, state.open, state.last) == (1, False, "x")
+    )
 
 
 def test_events_are_immutable() -> None:
@@ -673,7 +675,7 @@ def test_downcasters_that_make_no_sense_are_refused() -> None:
 @pytest.mark.parametrize(
     ("event_color", "words"), [("red", None), ("sky blue", "color is 'sky blue'"), ("", "ZeroDivisionError")]
 )
-def test_an_event_that_an_earlier_version_cannot_hold_is_not_stored(event_color: str, words: str | None) -> None:
+async def test_an_event_that_an_earlier_version_cannot_hold_is_not_stored(event_color: str, words: str | None) -> None:
     class Painted(Event, name="painted", version=2):
         color: str
 
@@ -689,14 +691,20 @@ def test_an_event_that_an_earlier_version_cannot_hold_is_not_stored(event_color:
             pass
 
     class House(PersistentActor[Wall, Painted], name="house of one color"):
-        pass
+        @command
+        def paint(self) -> None:
+            self.emit(Painted(event_color))
 
-    if words is None:
-        stored, read, _ = entity_type_of(House).emitted(Painted(event_color))
-        assert (stored.type, stored.version, read) == ("painted", 1, Painted(event_color))
-    else:
-        with pytest.raises(DeclarationError, match=words):
-            entity_type_of(House).emitted(Painted(event_color))
+    journal = MemoryJournal()
+    async with ActorSystem(journal, entities=[House]) as system:
+        if words is None:
+            await system.get(House, "a").paint()
+            (stored,) = await journal.read_stream("house of one color/a", after=0, limit=2)
+            read = entity_type_of(House).codec.decode(stored.type, stored.version, stored.payload)
+            assert (stored.type, stored.version, read) == ("painted", 1, Painted(event_color))
+        else:
+            with pytest.raises(HandlerFailed, match=f"DeclarationError: .*{words}"):
+                await system.get(House, "a").paint()
 
 
 def test_members_that_an_older_program_does_not_know_are_ignored() -> None:

@@ -1,14 +1,13 @@
-"""The router's timer, on loops whose handles know less than asyncio's own."""
+"""The timer that wakes a core, on loops whose handles know less than asyncio's own."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from actorkit.sharding.router import Router
+from actorkit.sharding.effects import Effects
 
 
 class BareHandle:
@@ -45,14 +44,11 @@ class Routing:
     def __init__(self) -> None:
         self.wake_s: float | None = None
         self.ticks = 0
-        self.pipelines = ()
-
-    def acquired(self, shard: int, tenure: int) -> None: ...
 
     def poll(self) -> list[Any]:
         return []
 
-    def tick(self, now_s: float) -> None:
+    def tick(self, now: float) -> None:
         self.ticks += 1
 
 
@@ -62,15 +58,13 @@ class Routing:
 )
 async def test_it_wakes_when_it_is_due_whatever_the_loops_handles_know(wanted: list[float], due: float) -> None:
     routing, loop = Routing(), Loop()
-    fake: Any = routing
-    remoting: Any = SimpleNamespace(send=lambda address, message: True)
-    router = Router(fake, remoting=remoting, deliver=lambda call: None, look=lambda: None, margin_s=0.0)
-    router._loop = loop  # type: ignore[assignment]
+    effects = Effects(routing, lambda effect: None)
+    effects._loop = loop  # type: ignore[assignment]
     for wake_s in wanted:
         routing.wake_s = wake_s
-        router.acquired(0, 1)
+        effects.carry_out()
     [found] = loop.due
     assert found == pytest.approx(due)
     routing.wake_s = None
-    router.acquired(0, 1)
+    effects.carry_out()
     assert loop.due == []
