@@ -566,8 +566,9 @@ class Entity:
                 answer.confirmed = answer.confirmed or None
                 self._hold(answer)
             else:
-                # Events with later times may have been stored since, and times never decrease.
-                time_us = max(append.time_us, self.time_us)
+                # Events with later times may have been stored since, and times never decrease. Nor may the next
+                # command see an earlier one: it could set the very reminder that this append settles.
+                time_us = self.time_us = max(append.time_us, self.time_us)
                 append = msgspec.structs.replace(
                     append, epoch=self.shard.epoch, expected=self.sequence, time_us=time_us
                 )

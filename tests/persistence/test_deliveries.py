@@ -11,11 +11,13 @@ import pytest
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import CallError, Overloaded
 from actorkit.ids import PersistenceId
+from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Due
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from actorkit.testing import ActorSystems
-from tests.persistence.kit import take_over
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
+from tests.persistence.kit import start, take_over, turns
 from tests.simulation.errands import Porter
 
 
@@ -152,3 +154,22 @@ async def test_a_reminder_that_comes_due_twice_is_not_taken_for_the_next_of_its_
     assert await diary(system, "a") == [("planned", "eat", 1), ("rang", "eat", 1), ("planned", "eat", 2)]
     await asyncio.sleep(61)
     assert (await diary(system, "a"))[-1] == ("rang", "eat", 2)
+
+
+async def test_a_refusal_that_is_stored_again_does_not_take_the_next_reminder_of_its_name(
+    actor_system: ActorSystems,
+) -> None:
+    journal = FaultyJournal(MemoryJournal())
+    system = await actor_system(Porter, journal=journal)
+    porter = system.get(Porter, "a")
+    await porter.plan("eat", 1, "refused", 60_000)
+    [due] = await owed(system)
+    journal.faults.append(BatchFault.HANG_LOST)
+    delivery = start(deliver(system, due))
+    await turns()
+    # The clock still shows the time at which the first one was set.
+    planned = start(porter.plan("eat", 2, "", 60_000))
+    await turns()
+    await journal.release_hung()
+    await asyncio.gather(delivery, planned)
+    assert [each.name for each in await owed(system)] == ["eat"]
