@@ -159,6 +159,8 @@ class Drive:
         self._commit_stored = False
         self._leaving = False
         """The last save of this drive is on its way."""
+        self.is_wanted = False
+        """True if the newest note that was stored during this drive says that the run is running."""
         self.tail = tail
         """The parts that it has published and not stored."""
         self._said = 0
@@ -227,7 +229,7 @@ class Drive:
         try:
             situation: Situation = await self._call_history("situation")
             if situation.is_over:
-                self.close()
+                self._leave(goes_on=False)
                 return
             await self._replay(situation)
         except Unfit as unfit:
@@ -310,7 +312,7 @@ class Drive:
     # ----------------------------------------------------------------------------------------------------- what is next
 
     def signalled(self) -> None:
-        """Notes that the history has new signals."""
+        """Notes that the history may have new signals."""
         self._has_signals = True
         if self._runs and not self._leaving:
             self._ask_signals()
@@ -519,7 +521,7 @@ class Drive:
         """Repeats a step later: a technical failure is no outcome."""
         settings = self._services.settings
         delay_s = min(settings.retry_first_s * 2.0 ** min(tries - 1, 30), settings.retry_max_s)
-        if tries >= _SHOWN_TRIES:
+        if tries >= _SHOWN_TRIES and not self._leaving:
             _log.warning("workflow.step_retried", run=self._stream, step=step.key, tries=tries, why=str(error))
             self._save(step=step.label, tries=tries, why=f"{type(error).__name__}: {error}"[:_TEXT_MAX_CHARS])
         self._services.loop.call_later(delay_s, again)
@@ -613,7 +615,7 @@ class Drive:
         call: Call[bool] = Call(region, self._pid, _handlers["advance"], (advance,))
         # It is for the history to refuse where another node runs the body by now: what it does rests on what is stored.
         call.driver = self._driver
-        region.begin(call).add_done_callback(partial(self._saved, self._sent, self._committed))
+        region.begin(call).add_done_callback(partial(self._saved, self._sent, self._committed, self._leaving))
 
     def look_around(self) -> None:
         """Called once in a while: others are to see how far it is."""
@@ -622,7 +624,7 @@ class Drive:
         elif self._runs and not self._leaving:
             self._save()
 
-    def _saved(self, count: int, committed: bool, answer: asyncio.Future[bool]) -> None:
+    def _saved(self, count: int, committed: bool, is_last: bool, answer: asyncio.Future[bool]) -> None:
         error = None if answer.cancelled() else answer.exception()
         if self._closed:
             return
@@ -638,10 +640,14 @@ class Drive:
         self._stored, self._commit_stored = count, committed
         if not self._leaving:
             self._go_on()
-        elif count == self._sent:
-            self.close()
-            if answer.result() or self._has_signals:
-                self._services.take_up_again(self._stream, 0, _NEVER)
+        elif is_last:
+            self._leave(goes_on=answer.result())
+
+    def _leave(self, *, goes_on: bool) -> None:
+        """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
+        self.close()
+        if goes_on or self._has_signals or self.is_wanted:
+            self._services.take_up_again(self._stream, 0, _NEVER)
 
     def _end(self, ending: Ending) -> None:
         """Stores how the body has ended."""

@@ -133,6 +133,13 @@ class Runner:
 
     def served(self, shard: Shard) -> None:
         """Looks for unfinished runs in a shard that has come to be served here."""
+        for drive in list(self._drives.values()):
+            if drive.shard is shard:
+                # The epoch was raised: of what was stored in doubt, ``decided`` is never told.
+                drive.signalled()
+        self._look_for_runs(shard)
+
+    def _look_for_runs(self, shard: Shard) -> None:
         self._unread[shard.shard] = None
         self._has_unread.set()
 
@@ -158,6 +165,7 @@ class Runner:
                 began = _codec.decode(event.type, event.version, event.payload)
         drive = self._drives.get(stream)
         if drive is not None:
+            drive.is_wanted = note.phase == Phase.RUNNING
             if is_signalled:
                 drive.signalled()
         elif note.phase == Phase.RUNNING:
@@ -175,7 +183,7 @@ class Runner:
             return
         if len(self._drives) >= self.settings.runs_max:
             # It stands in the journal as active, where it is found when there is room.
-            self.served(shard)
+            self._look_for_runs(shard)
             return
         pid = PersistenceId.parse(stream)
         try:
