@@ -13,7 +13,8 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     batch_max_appends: int = 4096
     """The most appends in one commit. More amortises a flush better, but a commit lasts longer (about 10 µs each)."""
     batch_max_bytes: int = 8 << 20
-    """The most content in one commit; a single larger append still goes, alone."""
+    """The most content in one commit; a single larger append still goes, alone. To keep their order, the messages of
+    one delivery (at most 64) may take a commit beyond this bound and the one before."""
     queue_max_appends: int = 65_536
     """The most appends that wait for the next commits; beyond that, ``Overloaded``. About 1 s of work at full speed."""
     queue_max_bytes: int = 64 << 20

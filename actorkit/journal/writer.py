@@ -172,7 +172,9 @@ class GroupCommit:
         most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._last_appends + 1) // 2))
         sums = list(accumulate(self._queue_sizes[:most]))
         count = max(bisect_right(sums, settings.batch_max_bytes), 1)
-        batch = _Batch(self._queue[:count], self._queue_settled[:count], sums[count - 1])
+        while count < queued and _must_not_be_parted(self._queue[count - 1], self._queue[count]):
+            count += 1
+        batch = _Batch(self._queue[:count], self._queue_settled[:count], sum(self._queue_sizes[:count]))
         del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
         self._last_appends = count
@@ -284,3 +286,15 @@ class GroupCommit:
             task.cancel()
         while self._queue:
             self._settle(self._take().settled, self._stopped or JournalUnavailable("the writer is closed"))
+
+
+def _must_not_be_parted(first: Append, second: Append) -> bool:
+    """True for two messages of one lane, of which the first has led to no event.
+
+    No expected sequence ties the second to it then. In another commit the second could be stored although the first is
+    lost, and the first would be delivered again, out of order.
+    """
+    one, other = first.settles, second.settles
+    if first.events or one is None or other is None or one.name is not None:
+        return False
+    return (first.stream, one.sender) == (second.stream, other.sender) and one.number < other.number

@@ -493,9 +493,8 @@ def test_a_state_inherits_what_it_applies_and_may_override_it() -> None:
         def slam(self) -> None:
             self.emit(Opened("x"), Closed("x"))
 
-    given(LoudDoor).when(lambda door: door.slam()).state(
-        lambda state: (state.times, state.open, state.last) == (1, False, "x")
-    )
+    state = given(LoudDoor).when(lambda door: door.slam()).state_after
+    assert (state.times, state.open, state.last) == (1, False, "x")
 
 
 def test_events_are_immutable() -> None:

@@ -8,15 +8,17 @@ from typing import Any
 import msgspec
 import pytest
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
 from actorkit.errors import CallError, Overloaded
 from actorkit.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Due
+from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
+from actorkit.testing.systems import ALONE
 from tests.persistence.kit import start, take_over, turns
 from tests.simulation.errands import Porter
 
@@ -173,3 +175,40 @@ async def test_a_refusal_that_is_stored_again_does_not_take_the_next_reminder_of
     await journal.release_hung()
     await asyncio.gather(delivery, planned)
     assert [each.name for each in await owed(system)] == ["eat"]
+
+
+class Picky(PersistentActor[Numbers, Got], name="deliveries.picky"):
+    @command
+    def send_to(self, other: str, refuses: bool) -> None:
+        for number in (1, 2):
+            self.send(self.get(Picky, other).take(number, refuses))
+
+    @command
+    def take(self, number: int, refuses: bool) -> None:
+        """Takes 1 only after another number."""
+        if number != 1 or self.state.all:
+            self.emit(Got(number))
+        elif refuses:
+            raise Rejected("not as the first")
+
+    @query
+    def numbers(self) -> list[int]:
+        return self.state.all
+
+
+@pytest.mark.parametrize("refuses", [True, False])
+async def test_no_message_overtakes_one_that_led_to_no_event_and_whose_append_is_lost(
+    actor_system: ActorSystems, refuses: bool
+) -> None:
+    journal = FaultyJournal(MemoryJournal())
+    settings = msgspec.structs.replace(ALONE, writer=WriterSettings(batch_max_appends=1))
+    first = await actor_system(Picky, journal=journal, settings=settings)
+    journal.on_append = lambda batch: BatchFault.UNAVAILABLE if batch[0].settles and not batch[0].events else None
+    await first.get(Picky, "a").send_to("b", refuses)
+    await turns()
+    await first.stop()
+    second = await actor_system(Picky, journal=journal.inner)
+    async with asyncio.timeout(60):
+        while await owed(second):
+            await asyncio.sleep(1)
+    assert await second.get(Picky, "b").numbers() == [2]
