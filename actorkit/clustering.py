@@ -18,7 +18,7 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.security import is_any_address
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
-from actorkit.sharding.cluster_sharding import ClusterSharding
+from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.region import Region
 
 __all__ = ["Clustering"]
@@ -86,7 +86,8 @@ class Clustering:
             settings=settings.remoting,
         )
         self.cluster: Cluster
-        self.sharding: ClusterSharding
+        self.incoming: Incoming
+        self._region: Region
         self._read_model: ReadModel
 
     async def listen(self, *, owns: bool, labels: dict[str, str], fatal: Callable[[JournalFailed], None]) -> None:
@@ -109,36 +110,27 @@ class Clustering:
         """Joins the others, with a region that has been started and a read model that has all types."""
         read_model.replicate(self.remoting, region)
         self._read_model = read_model
-        self.sharding = ClusterSharding(
-            region,
-            self.remoting,
-            self.cluster,
-            shards=self._store.shards,
-            settings=self._settings.sharding,
-            randomness=self._randomness,
-        )
+        self._region = region
+        self.incoming = Incoming(region, self.remoting)
         self.cluster.subscribe(self._changed)
         self.remoting.subscribe(self._peer_changed)
-        self.cluster.start(self.sharding)
+        self.cluster.start(region.leases)
 
     async def leave(self) -> None:
         """Hands all shards off, and waits for a limited time until others have them."""
         self.cluster.leave()
-        await self.sharding.hand_over()
-
-    async def stop(self) -> None:
-        """Says good-bye. The region has stopped."""
-        self.sharding.close()
-        await self.cluster.stop()
+        await self._region.leases.handed_over()
 
     def _peer_changed(self, event: PeerEvent) -> None:
         replicator = self._read_model.replicator
         if isinstance(event, Connected):
             self.cluster.connected(event.address)
-            self.sharding.connected(event.address)
+            self._region.router.connected(event.address)
+            self._region.leases.connected(event.address)
             replicator.connected(event.address)
         else:
-            self.sharding.lost_contact(event.address)
+            self.incoming.disconnected(event.address)
+            self._region.router.disconnected(event.address)
             self.cluster.lost(event.address)
             replicator.lost_contact(event.address)
 

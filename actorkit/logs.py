@@ -19,14 +19,17 @@ import structlog
 
 from actorkit.log_writer import LogWriter
 
-__all__ = ["LogFields", "add_context", "configure", "current", "drain", "here", "logger"]
+__all__ = ["InProgress", "add_context", "configure", "current", "drain", "here", "logger"]
 
 
-class LogFields(Protocol):
-    """A source of the fields that say who is handling what. It is only asked when a line is written."""
+class InProgress(Protocol):
+    """An entity's decision, as those know it who find it by their thread."""
+
+    made: list[Any]
+    """The calls that its handler has made."""
 
     def log_fields(self) -> Mapping[str, str]:
-        """``entity``, ``command`` and ``trace``; empty ones are left out of the line."""
+        """``entity``, ``command`` and ``trace``, asked for when a line is written; empty ones are left out."""
         ...
 
 
@@ -35,7 +38,7 @@ _writers: Final[dict[int, LogWriter]] = {}
 
 
 class _Here(threading.local):
-    decision: LogFields | None = None
+    decision: InProgress | None = None
 
 
 here: Final = _Here()

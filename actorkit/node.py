@@ -240,7 +240,7 @@ class ActorSystem:
         opened.callback(self.courier.close)
         self.runner.start()
         opened.push_async_callback(self.runner.close)
-        self._start_inbox(opened)
+        self._start_inbox()
         self._stage = ""
         if port is not None:
             port.node_is_started = True
@@ -251,24 +251,21 @@ class ActorSystem:
         return [declared.cls for declared in types if declared is not None and declared.published]
 
     def _start_region(self, forms: KnownForms) -> None:
-        self.region = Region(
-            node=self.node,
-            shards=self.store.shards,
-            membership=self.clustering.cluster,
-            settings=self.settings.sharding,
+        region = self.region = Region(
+            self.node,
+            self.settings.sharding,
             taken_over=self.read_model.taken_over,
-            unread=self.read_model.unread,
+            served=self._served,
+            evicted=lambda shard: self.runner.evicted(shard),
         )
-        self.courier = Courier(self.region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
+        self.courier = Courier(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
         remoting = self.clustering.remoting
-        listening = Listening(self.region, self.store, remoting, owner=self._owner)
-        self._ends = Ends(self.region, remoting, listening, shards=self.store.shards, owner=self._owner)
+        listening = Listening(region, self.store, remoting)
+        self._ends = Ends(region, remoting, listening)
         self.runner = Runner(
-            self.region, self.store, self._ends, listening, clock=self._clock, settings=self.settings.workflows
+            region, self.store, self._ends, listening, clock=self._clock, settings=self.settings.workflows
         )
-        self.region.served = self._served
-        self.region.evicted = self.runner.evicted
-        self.region.start(
+        region.start(
             EntityServices(
                 loop=asyncio.get_running_loop(),
                 clock=self._clock,
@@ -285,11 +282,11 @@ class ActorSystem:
                 fatal=self._fail,
                 counters=self.counters,
                 forms=forms,
-            )
+            ),
+            self.clustering.cluster,
+            remoting,
+            self.read_model.unread,
         )
-
-    def _owner(self, shard: int) -> str | None:
-        return self.clustering.sharding.router.owner(shard)
 
     def _served(self, shard: Shard) -> None:
         """Has courier, runner and inbox look for work that others have left in a shard that is now served here."""
@@ -305,14 +302,13 @@ class ActorSystem:
         if append.run is not None:
             self.runner.decided(append)
 
-    def _start_inbox(self, opened: AsyncExitStack) -> None:
+    def _start_inbox(self) -> None:
         """Takes in what other programs post, where the store lets them."""
         if isinstance(self.store, InboxStore):
             self._inbox = Inbox(
                 self.region, self.store, self.courier, clock=self._clock, settings=self.settings.sharding
             )
             self._inbox.start()
-            opened.callback(self._inbox.close)
 
     async def _open_store(self, opened: AsyncExitStack) -> KnownForms:
         """Opens the store, and checks the classes of this program against the events in it."""
@@ -327,7 +323,7 @@ class ActorSystem:
         await self.clustering.leave()
         await self.region.stop()
         await self.read_model.stop()
-        await self.clustering.stop()
+        await self.clustering.cluster.stop()
 
     async def stop(self) -> None:
         """Lets calls in progress end, within bounds, gives everything up in order and closes the journal."""
@@ -351,7 +347,7 @@ class ActorSystem:
         """Returns when this node is a member and serves its share of the shards. Calls need not wait for that."""
         self._check_here()
         await self.clustering.cluster.joined()
-        await self.clustering.sharding.served()
+        await self.region.leases.served()
 
     async def leave(self, *, after_s: float = 0.0) -> None:
         """Hands all shards over to the other nodes, and goes on sending calls to them; what comes next is ``stop``.
@@ -398,7 +394,7 @@ class ActorSystem:
         if not cluster.valid():
             return "its journal does not answer, or takes nothing"
         if not self._has_served:
-            if self.clustering.sharding.waits_for_shards:
+            if self.region.leases.waits_for_shards:
                 return "it waits for its shards"
             self._has_served = True
         return self.read_model.not_ready

@@ -78,7 +78,7 @@ async def test_a_node_that_stops_waits_for_the_answers_of_others(tmp_path: Path)
         staying.store.append = append_later  # type: ignore[method-assign]
         calls = [asyncio.ensure_future(stopping.get(Purse, f"p{number}").put(1)) for number in range(20)]
         stop = asyncio.ensure_future(stopping.stop())
-        while stopping.clustering.sharding.handoffs.owned:
+        while any(shard.epoch for shard in stopping.region.shards):
             await asyncio.sleep(0.01)
         await asyncio.sleep(0.1)
         may_append.set()

@@ -18,7 +18,6 @@ from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.courier import Courier
-from actorkit.sharding.handoff import ShardPhase
 from actorkit.sharding.region import Region
 from actorkit.workflow.runner import Runner
 
@@ -179,21 +178,23 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
 
 
 def _of_shards(node: Measured) -> Iterator[Metric]:
-    sharding = node.clustering.sharding
-    router = sharding.router
-    found = Counter(sharding.handoffs.phases().values())
-    phases = {phase.value: found[phase] for phase in ShardPhase if phase is not ShardPhase.ELSEWHERE}
-    wanted = "Shards with which this node has to do: those that it wants, owns, hands off or has handed off."
+    region, received = node.region, node.clustering.incoming.received
+    phases = {
+        "wanted": sum(shard.belongs_here and not shard.epoch for shard in region.shards),
+        "owned": sum(shard.served_tenure is not None for shard in region.shards),
+        "draining": sum(shard.draining for shard in region.shards),
+    }
+    wanted = "Shards with which this node has to do: those that it wants, owns, or drains to hand them off."
     taken = "Shards that were acquired: from a hand-off, from nobody, or from an owner that was lost."
-    pending = "Calls of this node that wait to hear who owns their shard, or for the answer of that node."
-    buffered = "Calls that wait for a shard which this node is acquiring."
+    pending = "Calls of this node that wait for the answer of another node."
+    buffered = "Calls that wait for their shard: to hear who owns it, to reach that node, or to acquire it here."
     yield _gauge("sharding_shards", wanted, phases, "phase")
-    yield _counter("sharding_handoffs", "Shards that were handed to others.", sharding.handed_off)
-    yield _counter("sharding_acquisitions", taken, sharding.taken)
-    yield _counter("sharding_sent_calls", "Calls that were sent to other nodes.", router.sent)
-    yield _counter("sharding_received_calls", "Calls that came from other nodes.", sharding.incoming.received)
-    yield _gauge("sharding_pending_calls", pending, router.pending)
-    yield _gauge("sharding_buffered_calls", buffered, node.region.buffered)
+    yield _counter("sharding_handoffs", "Shards that were handed to others.", region.leases.handed_off)
+    yield _counter("sharding_acquisitions", taken, region.leases.taken)
+    yield _counter("sharding_sent_calls", "Calls that were sent to other nodes.", region.router.sent)
+    yield _counter("sharding_received_calls", "Calls that came from other nodes.", received)
+    yield _gauge("sharding_pending_calls", pending, region.routing.out)
+    yield _gauge("sharding_buffered_calls", buffered, region.routing.waiting)
 
 
 def _of_the_read_model(read_model: ReadModel) -> Iterator[Metric]:

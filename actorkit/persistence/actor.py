@@ -8,10 +8,13 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
 from actorkit.errors import DeclarationError
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import NewEvent, Reminder, Sending
 from actorkit.logs import here
+from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.deciding import Decider, Decision
-from actorkit.persistence.declaration import EntityType, state_and_events
+from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.events import Event
 from actorkit.persistence.state import State
 
@@ -21,6 +24,10 @@ S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)
 A = TypeVar("A", bound="PersistentActor[Any, Any]")
 T = TypeVar("T")
+
+_SENDS_MAX: Final = 4096
+"""The number of messages that one command may send at most: the journal numbers them."""
+_REMINDER_NAME_MAX_CHARS: Final = 256
 
 
 class PersistentActor(Generic[S, E]):
@@ -88,12 +95,19 @@ class PersistentActor(Generic[S, E]):
 
         They come from here, and from nowhere else, so that what a handler does can be repeated.
         """
+        return self.__deciding()
+
+    def __deciding(self, does: str = "") -> Decision:
+        """The decision in progress; where the handler ``does`` something, that of a command."""
         decision = here.decision
         if type(decision) is not Decision or decision.entity is not self._entity:
             raise RuntimeError(
                 f"no handler of {self._entity.pid} is in progress here: events, messages, reminders, time and ids are "
                 "for handlers only, and not for tasks or threads that they leave behind"
             )
+        if does and (decision.over or decision.call.handler.kind != "command"):
+            where, what = decision.call.handler.signature.where, "has ended" if decision.over else "is no command"
+            raise RuntimeError(f"{where} {what}: only a command, and while it runs, {does}")
         return decision
 
     # ------------------------------------------------------------------------------------------------ what it decides
@@ -105,7 +119,28 @@ class PersistentActor(Generic[S, E]):
         journal will give it back. Raises ``DeclarationError`` for an undeclared event or one whose values do not fit
         its declared types, and ``RuntimeError`` outside of a command.
         """
-        self.context.emit(events)
+        decision, entity = self.__deciding("emits events"), self._entity
+        entity_type = entity.entity_type
+        for event in events:
+            cls = type(event)
+            if cls not in entity_type.events:
+                raise DeclarationError(
+                    f"{entity_type.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
+                    "PersistentActor[State, Events]"
+                )
+            version, apply = cls.event_version, entity_type.state.appliers[cls]
+            payload, stored = entity_type.codec.encode(event)
+            if cls.event_downcaster is not None:
+                version, payload, stored = entity_type.codec.lower(stored, payload)
+            decision.events.append(NewEvent(cls.event_name, version, payload))
+            try:
+                if apply(entity.state, stored) is not None:
+                    raise DeclarationError(f"{apply.__qualname__} returned something: it is to change the state")
+            except Exception as error:
+                # Whatever the handler makes of it, the state may be half changed.
+                decision.ending = decision.failure(error)
+                raise
+            entity.sequence += 1
 
     @overload
     def get(self, cls: type[A], id: str) -> A: ...
@@ -114,7 +149,11 @@ class PersistentActor(Generic[S, E]):
     def get(self, cls: Any, id: str) -> Any:
         """A reference to an entity, typed as its class, or to a run of a workflow, whose commands can be sent: nothing
         can be awaited here."""
-        return self.context.refer_to(cls, id)
+        self.__deciding()
+        if not isinstance(cls, type):
+            return cls.reference(NOWHERE, id)
+        entity_type = entity_type_of(cls)
+        return EntityReference(NOWHERE, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 
     def send(self, call: Coroutine[Any, Any, object]) -> None:
         """Has another entity's command carried out: ``self.send(self.get(Wallet, "ann").deposit(5))``.
@@ -123,7 +162,12 @@ class PersistentActor(Generic[S, E]):
         handled in order. Nobody gets its reply; what the receiver refuses is listed by ``actorkit messages``. Raises
         ``Overloaded`` where too many messages wait for the same receiver, and ``TypeError`` for what is no such call.
         """
-        self.context.send(call)
+        decision = self.__deciding("sends messages")
+        target, stored = decision.stored(call)
+        self._entity.check_lane(target)
+        if len(decision.sends) >= _SENDS_MAX:
+            raise ValueError(f"one command sends at most {_SENDS_MAX} messages: send them in several")
+        decision.sends.append(Sending(target, stored))
 
     def remind(
         self,
@@ -138,16 +182,30 @@ class PersistentActor(Generic[S, E]):
         It is carried out once, at that time or as soon as anybody is up again. An entity has one reminder of each name:
         another one moves it, ``forget`` takes it back. What is due already is carried out at once.
         """
-        self.context.remind(name, call, after, at)
+        decision = self.__deciding("sets reminders")
+        if not 1 <= len(name) <= _REMINDER_NAME_MAX_CHARS:
+            raise ValueError(f"a reminder's name has 1 to {_REMINDER_NAME_MAX_CHARS} characters, not {len(name)}")
+        needs = "after=timedelta(...) or at=datetime(...)"
+        if (after is None) == (at is None):
+            raise ValueError(f"the reminder {name!r} needs either {needs}")
+        if isinstance(at, datetime):
+            if at.tzinfo is None:
+                raise ValueError(f"the time of the reminder {name!r} has no zone, so it could be any: give it one")
+            after = at - decision.now
+        if not isinstance(after, timedelta):
+            raise TypeError(f"the reminder {name!r} needs {needs}, not {after or at!r}")
+        # What is due already is due now, which is later than any that has come due before: a reminder is known by its
+        # name and its time.
+        at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
+        decision.reminders[name] = Reminder(name, at_us, decision.stored(call)[1])
 
     def forget(self, name: str) -> None:
         """Takes the reminder of that name back, if there is one."""
-        self.context.forget(name)
+        self.__deciding("forgets reminders").reminders[name] = Reminder(name, 0)
 
     def __itself__(self) -> EntityReference:
-        """Returns what ``self.release`` refers to in a handler: a method that makes calls, to be sent or reminded
-        of."""
-        return self.context.refer_to_itself()
+        """The reference by which ``self.release`` in a handler makes calls, to be sent or reminded of."""
+        return EntityReference(NOWHERE, self.__deciding().entity.pid, self._entity.entity_type.handlers)
 
 
 _OWN_NAMES: Final = frozenset(

@@ -14,6 +14,7 @@ import msgspec
 
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId, Trace
+from actorkit.logs import here
 from actorkit.persistence.signatures import Signature
 
 if TYPE_CHECKING:
@@ -138,6 +139,8 @@ class Call(Coroutine[Any, Any, R]):
         self.hand_back: Callable[[Call[Any]], None] | None = None
         """Returns a call that this node cannot run to the node that sent it; ``None`` for local calls."""
         self._steps: Generator[Any, Any, R] | None = None
+        if target is NOWHERE and here.decision is not None:
+            here.decision.made.append(self)
 
     # ------------------------------------------------------------------------------------------------- as a coroutine
 
@@ -161,11 +164,6 @@ class Call(Coroutine[Any, Any, R]):
         """Discards a call that has not begun; one that has begun goes on."""
         if self.progress == "made":
             self.progress = "ended"
-
-    @property
-    def has_been_used(self) -> bool:
-        """True if it has been awaited, sent, reminded of, or closed."""
-        return self.progress != "made"
 
     def _begun(self) -> Generator[Any, Any, R]:
         """Returns the steps of one await, for a task to drive."""
@@ -237,10 +235,7 @@ class Call(Coroutine[Any, Any, R]):
             self.attempt += 1
         return True
 
-    def expire(self) -> None:
-        self.give_up("its deadline has passed")
-
-    def give_up(self, why: str) -> None:
+    def expire(self, why: str = "its deadline has passed") -> None:
         """Ends the wait: with ``Unavailable`` where the call surely had no effect, else with ``OutcomeUnknown``."""
         if self.progress == "queued" or self.handler.kind == "query":
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))

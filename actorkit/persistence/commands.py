@@ -31,32 +31,24 @@ T_co = TypeVar("T_co", covariant=True)
 class Addressed(Protocol[T_co]):
     """Something that has an id and can be called, and is no class of entities."""
 
-    def reference(self, target: CallTarget, id: str, made: list[Call[Any]] | None = None) -> T_co:
-        """A reference whose calls ``target`` takes; ``made`` takes down the calls that are made."""
+    def reference(self, target: CallTarget, id: str) -> T_co:
+        """A reference whose calls ``target`` takes."""
         ...
 
 
 class Method(Generic[P, R]):
     """A command or query of one entity: ``pool.reserve(3)`` is a call of it, which acts once it is awaited."""
 
-    __slots__ = ("_deadline_s", "_handler", "_key", "_made", "_pid", "_target")
+    __slots__ = ("_deadline_s", "_handler", "_key", "_pid", "_target")
 
     def __init__(
-        self,
-        target: CallTarget,
-        pid: PersistenceId,
-        handler: Handler,
-        key: str | None = None,
-        deadline_s: float | None = None,
-        made: list[Call[Any]] | None = None,
+        self, target: CallTarget, pid: PersistenceId, handler: Handler, key: str | None, deadline_s: float | None
     ) -> None:
-        """``made`` takes down the calls that are made."""
         self._target = target
         self._pid = pid
         self._handler = handler
         self._key = key
         self._deadline_s = deadline_s
-        self._made = made
 
     def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Method[P, R]:
         """The same method, whose calls have an idempotency key (1 to 256 characters), or their own deadline.
@@ -76,14 +68,7 @@ class Method(Generic[P, R]):
             raise ValueError(
                 f"a deadline is a number of seconds above 0, at most {_DEADLINE_MAX_S} (24 h), not {deadline_s}"
             )
-        return Method(
-            self._target,
-            self._pid,
-            handler,
-            self._key if idempotency_key is None else idempotency_key,
-            self._deadline_s if deadline_s is None else deadline_s,
-            self._made,
-        )
+        return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s or self._deadline_s)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """A call, which does nothing yet.
@@ -91,12 +76,8 @@ class Method(Generic[P, R]):
         Awaited, it ends in the handler's reply or in one of the errors below ``CallError``. Raises ``TypeError`` at
         once where the arguments do not fit.
         """
-        handler = self._handler
-        bound = handler.signature.bind(args, kwargs)
-        call: Call[R] = Call(self._target, self._pid, handler, bound, self._key, self._deadline_s)
-        if self._made is not None:
-            self._made.append(call)
-        return call
+        bound = self._handler.signature.bind(args, kwargs)
+        return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s)
 
     def begin(self, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[R]:
         """Sends a call on its way, for whoever does not wait for it in a coroutine. The future ends as the call does.
@@ -166,20 +147,12 @@ def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, 
 class EntityReference:
     """A reference to one entity: it has the commands and queries of its class, and nothing else."""
 
-    __slots__ = ("__dict__", "_handlers", "_made", "_pid", "_target")
+    __slots__ = ("__dict__", "_handlers", "_pid", "_target")
 
-    def __init__(
-        self,
-        target: CallTarget,
-        pid: PersistenceId,
-        handlers: dict[str, Handler],
-        made: list[Call[Any]] | None = None,
-    ) -> None:
-        """``made`` takes down the calls that are made."""
+    def __init__(self, target: CallTarget, pid: PersistenceId, handlers: dict[str, Handler]) -> None:
         self._target = target
         self._pid = pid
         self._handlers = handlers
-        self._made = made
 
     def __getattr__(self, name: str) -> Method[..., Any]:
         handler = self._handlers.get(name)
@@ -188,7 +161,7 @@ class EntityReference:
                 f"a reference to {self._pid.type} has only its commands and queries "
                 f"({', '.join(sorted(self._handlers))}), not {name!r}"
             )
-        method: Method[..., Any] = Method(self._target, self._pid, handler, None, None, self._made)
+        method: Method[..., Any] = Method(self._target, self._pid, handler, None, None)
         self.__dict__[name] = method
         return method
 

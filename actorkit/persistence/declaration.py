@@ -50,8 +50,17 @@ class EntityType:
         self.events = frozenset(events)
         self._check_state(cls, state, events)
         self.codec = EventCodec(dict.fromkeys((*events, *state.appliers)))
-        self.handlers = _handlers(cls, namespace)
-        self.published = _published(cls, namespace)
+        self.handlers: dict[str, Handler] = {}
+        self.published: dict[str, Published[Any, Any]] = {}
+        for method in dir(cls):
+            member = getattr(cls, method, None)
+            if isinstance(member, HandlerDeclaration):
+                signature = Signature(cls.__qualname__, member.function, namespace)
+                invoke = signature.taking_copies(member.function)
+                self.handlers[method] = Handler(member.kind, signature, method, invoke)
+            elif isinstance(member, Published):
+                member.declare(cls, namespace)
+                self.published[method] = member
         self._known = {
             (event.event_name, event.event_version): (self.codec.encodings[event].decode, apply)
             for event, apply in state.appliers.items()
@@ -171,24 +180,3 @@ def state_and_events(cls: type[Any], base: type[Any]) -> tuple[type[State], tupl
             events.append(member)
         return state, tuple(events)
     return None
-
-
-def _handlers(cls: type[Any], namespace: Mapping[str, Any]) -> dict[str, Handler]:
-    handlers: dict[str, Handler] = {}
-    for name in dir(cls):
-        declared = getattr(cls, name, None)
-        if isinstance(declared, HandlerDeclaration):
-            signature = Signature(cls.__qualname__, declared.function, namespace)
-            invoke = signature.taking_copies(declared.function)
-            handlers[name] = Handler(declared.kind, signature, name, invoke)
-    return handlers
-
-
-def _published(cls: type[Any], namespace: Mapping[str, Any]) -> dict[str, Published[Any, Any]]:
-    found: dict[str, Published[Any, Any]] = {}
-    for name in dir(cls):
-        member = getattr(cls, name, None)
-        if isinstance(member, Published):
-            member.declare(cls, namespace)
-            found[name] = member
-    return found

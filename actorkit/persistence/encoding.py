@@ -8,29 +8,20 @@ themselves in MessagePack. They are recognised by their classes, and cost nothin
 from __future__ import annotations
 
 import enum
-import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from typing import Annotated, Any, Final, Union, get_args, get_origin
+from typing import Any, Final, get_origin
 from uuid import UUID
 
 import msgspec
+from msgspec import inspect
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.meaning import altered, fields_of, parts_of
 
-__all__ = [
-    "CONTENT_MAX_BYTES",
-    "UNDECODABLE",
-    "Encoding",
-    "are_plain",
-    "check_size",
-    "encoder_of",
-    "is_value",
-    "plain_fields",
-]
+__all__ = ["CONTENT_MAX_BYTES", "UNDECODABLE", "Encoding", "are_plain", "check_size", "encoder_of", "plain_fields"]
 
 CONTENT_MAX_BYTES: Final = 1_000_000
 """The most that an event, the arguments of a call, its reply or its refusal take, wherever their entity lives. With
@@ -40,25 +31,26 @@ UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 deep have exceptions of their own."""
 _UNFIT: Final = (*UNDECODABLE, TypeError, ValueError, OverflowError)
 
-_PLAIN: Final[dict[type[msgspec.inspect.Type], type[Any]]] = {
-    msgspec.inspect.NoneType: type(None),
-    msgspec.inspect.BoolType: bool,
-    msgspec.inspect.IntType: int,
-    msgspec.inspect.FloatType: float,
-    msgspec.inspect.StrType: str,
-    msgspec.inspect.BytesType: bytes,
-    msgspec.inspect.DateTimeType: datetime,
-    msgspec.inspect.DateType: date,
-    msgspec.inspect.TimeType: time,
-    msgspec.inspect.TimeDeltaType: timedelta,
-    msgspec.inspect.DecimalType: Decimal,
-    msgspec.inspect.UUIDType: UUID,
+_PLAIN: Final[dict[type[inspect.Type], type[Any]]] = {
+    inspect.NoneType: type(None),
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.FloatType: float,
+    inspect.StrType: str,
+    inspect.BytesType: bytes,
+    inspect.DateTimeType: datetime,
+    inspect.DateType: date,
+    inspect.TimeType: time,
+    inspect.TimeDeltaType: timedelta,
+    inspect.DecimalType: Decimal,
+    inspect.UUIDType: UUID,
 }
-_EXACT: Final = (
-    *(msgspec.inspect.NoneType, msgspec.inspect.BoolType, msgspec.inspect.IntType),
-    *(msgspec.inspect.StrType, msgspec.inspect.BytesType),
-)
+_EXACT: Final = (inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.StrType, inspect.BytesType)
 """Types for which an equal value is as good as the original."""
+_FIXED: Final = (
+    *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.Metadata),
+    *(inspect.TupleType, inspect.VarTupleType, inspect.FrozenSetType),
+)
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
 """Characters or bytes of a value that is not measured."""
@@ -83,16 +75,14 @@ class Encoding:
         except (TypeError, NameError) as error:
             raise DeclarationError(f"{refusal}: {error}") from error
         for part in parts:
-            if isinstance(part, msgspec.inspect.CustomType):
+            if isinstance(part, inspect.CustomType):
                 raise DeclarationError(f"{refusal}: {_no_form(part.cls)}")
-            if isinstance(part, msgspec.inspect.StructType | msgspec.inspect.DataclassType):
+            if isinstance(part, inspect.StructType | inspect.DataclassType):
                 _refuse_shared_defaults(part.cls)
         self.encode: Callable[[Any], bytes] = _encoder_for(parts)
         """Raises ``TypeError``, ``ValueError`` or ``OverflowError`` for what has no form; it does not look any closer,
         so it is for what ``keep`` has given."""
-        self.has_records = any(
-            isinstance(part, msgspec.inspect.StructType | msgspec.inspect.DataclassType) for part in parts[1:]
-        )
+        self.has_records = any(isinstance(part, inspect.StructType | inspect.DataclassType) for part in parts[1:])
         """True if there are records within the type."""
         self.is_coded = any(map(_is_coded, parts))
         """True if some of its bytes mean something only by the declaration: another release could take them for
@@ -100,8 +90,9 @@ class Encoding:
         self._exact = _classes_kept_exactly(parts[0])
         self._atoms = self._exact & _IMMUTABLE
         """The exact classes that are no records: their values need no decoding to be kept."""
-        self.is_value = is_value(declared)
-        self.is_plain = _test_for_plain(declared, parts[0])
+        self.is_value = all(map(_is_immutable, parts))
+        """True if values are immutable throughout, so that both sides may hold the same object."""
+        self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
         """True only of values that are immutable and surely come back as they are."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
@@ -140,9 +131,9 @@ def encoder_of(declared: Any) -> Callable[[Any], bytes]:
     return _encoder_for(_parts_of_type(declared))
 
 
-def _encoder_for(parts: Iterable[msgspec.inspect.Type]) -> Callable[[Any], bytes]:
+def _encoder_for(parts: Iterable[inspect.Type]) -> Callable[[Any], bytes]:
     """Returns the encoder for a type. Moments are written as text, since MessagePack drops their zone."""
-    return _encode_with_zones if any(isinstance(part, msgspec.inspect.DateTimeType) for part in parts) else _encode
+    return _encode_with_zones if any(isinstance(part, inspect.DateTimeType) for part in parts) else _encode
 
 
 def _encode_with_zones(value: Any) -> bytes:
@@ -157,10 +148,10 @@ def _encode_with_zones(value: Any) -> bytes:
 # -------------------------------------------------------------------------------------------------- what cannot be kept
 
 
-def _parts_of_type(declared: Any) -> Iterator[msgspec.inspect.Type]:
+def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
     """Yields the type, then every type within it. Raises ``TypeError`` or ``NameError`` where it is not usable."""
     seen: set[int] = set()
-    left: list[Any] = [msgspec.inspect.type_info(declared)]
+    left: list[Any] = [inspect.type_info(declared)]
     while left:
         info = left.pop()
         if id(info) in seen:
@@ -168,19 +159,19 @@ def _parts_of_type(declared: Any) -> Iterator[msgspec.inspect.Type]:
         seen.add(id(info))
         if isinstance(info, tuple):
             left += info
-        elif isinstance(info, msgspec.inspect.Field):
+        elif isinstance(info, inspect.Field):
             left.append(info.type)
-        elif isinstance(info, msgspec.inspect.Type):
+        elif isinstance(info, inspect.Type):
             yield info
             left += [getattr(info, name) for name in info.__struct_fields__ if name != "cls"]
 
 
-def _is_coded(part: msgspec.inspect.Type) -> bool:
+def _is_coded(part: inspect.Type) -> bool:
     """True of members of enums, of fields without names, and of defaults that are left out."""
-    if isinstance(part, msgspec.inspect.StructType):
+    if isinstance(part, inspect.StructType):
         cls: Any = get_origin(part.cls) or part.cls
         return part.array_like or bool(cls.__struct_config__.omit_defaults)
-    return isinstance(part, msgspec.inspect.EnumType | msgspec.inspect.NamedTupleType)
+    return isinstance(part, inspect.EnumType | inspect.NamedTupleType)
 
 
 def _refuse_shared_defaults(record: Any) -> None:
@@ -253,23 +244,30 @@ def _unfit_parts(value: Any) -> Iterator[tuple[str, Any]]:
 # ------------------------------------------------------------------------------------------------------- what is plain
 
 
-def _test_for_plain(declared: Any, info: msgspec.inspect.Type) -> Callable[[Any], bool]:
-    if isinstance(info, msgspec.inspect.StructType) and is_value(declared):
+def _is_immutable(part: inspect.Type) -> bool:
+    """True if values of this type cannot be changed, though what is in them perhaps can."""
+    if isinstance(part, inspect.StructType):
+        return _is_frozen(get_origin(part.cls) or part.cls)
+    return type(part) in _PLAIN or isinstance(part, _FIXED)
+
+
+def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bool]:
+    if isinstance(info, inspect.StructType) and is_value:
         cls, fields = info.cls, plain_fields(info)
         return lambda value: type(value) is cls and are_plain(msgspec.structs.astuple(value), fields)
     classes = (_plain_classes(info),)
     return lambda value: are_plain((value,), classes)
 
 
-def _classes_kept_exactly(info: msgspec.inspect.Type) -> frozenset[type[Any]]:
+def _classes_kept_exactly(info: inspect.Type) -> frozenset[type[Any]]:
     """The classes whose direct instances are as they were if they equal what has come back."""
-    if isinstance(info, msgspec.inspect.StructType):
+    if isinstance(info, inspect.StructType):
         return frozenset((info.cls,) if all(_is_exact(field.type) for field in info.fields) else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
 
 
-def _is_exact(info: msgspec.inspect.Type) -> bool:
-    parts = info.types if isinstance(info, msgspec.inspect.UnionType) else (info,)
+def _is_exact(info: inspect.Type) -> bool:
+    parts = info.types if isinstance(info, inspect.UnionType) else (info,)
     return all(isinstance(part, _EXACT) for part in parts)
 
 
@@ -278,11 +276,11 @@ def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
     return tuple(_plain_classes(field.type) for field in record.fields)
 
 
-def _plain_classes(info: msgspec.inspect.Type) -> frozenset[type[Any]]:
+def _plain_classes(info: inspect.Type) -> frozenset[type[Any]]:
     """The classes whose direct instances surely fit the type; none where that is not for the class alone to say."""
-    if isinstance(info, msgspec.inspect.UnionType):
+    if isinstance(info, inspect.UnionType):
         return frozenset[type[Any]]().union(*map(_plain_classes, info.types))
-    if isinstance(info, msgspec.inspect.EnumType):
+    if isinstance(info, inspect.EnumType):
         return frozenset((info.cls,))
     known = _PLAIN.get(type(info))
     return frozenset() if known is None or info != type(info)() else frozenset((known,))
@@ -311,36 +309,3 @@ def are_plain(values: tuple[Any, ...], classes: Sequence[frozenset[type[Any]]]) 
         ):
             return False
     return True
-
-
-def is_value(declared: Any) -> bool:
-    """True if values of this type are immutable throughout, so that both sides may hold the same object."""
-    try:
-        return _is_value(declared)
-    except (TypeError, NameError):
-        # An annotation that cannot be hashed, or not be resolved from here: nothing is known of it.
-        return False
-
-
-@cache
-def _is_value(declared: Any) -> bool:
-    return _is_value_within(declared, set())
-
-
-def _is_value_within(declared: Any, asked: set[Any]) -> bool:
-    """Does the work of ``is_value``. ``asked``: the classes that are being looked at, since one may contain itself."""
-    origin, arguments = get_origin(declared), get_args(declared)
-    if origin is Annotated:
-        return _is_value_within(arguments[0], asked)
-    if declared in _IMMUTABLE or declared in asked:
-        return True
-    if origin in (Union, types.UnionType, tuple, frozenset):
-        return all(argument is Ellipsis or _is_value_within(argument, asked) for argument in arguments)
-    if not isinstance(declared, type):
-        return False
-    if issubclass(declared, enum.Enum):
-        return True
-    if issubclass(declared, msgspec.Struct) and declared.__struct_config__.frozen:
-        asked.add(declared)
-        return all(_is_value_within(field.type, asked) for field in msgspec.structs.fields(declared))
-    return False

@@ -11,7 +11,7 @@ and "externally synchronous" I/O in Nightingale et al., "Rethink the Sync", 2006
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -30,20 +30,14 @@ class Answer(msgspec.Struct, eq=False):
     reply: Any
     ending: CallError | None
     """The error that the call ends with, if not with the reply."""
-    epoch: int
-    """The shard's epoch when the call was handled."""
     sequence: int
     """The entity's sequence, as the answer has seen it."""
     append: Append | None = None
     """The append that has to be stored first; ``None``: the answer rests on memory."""
-    durable: bool = False
+    durable: bool = True
     """True if no append of its own is still under way."""
-    then: Callable[[Any], None] | None = None
-    """The function that is called instead of answering, with the entity: the caller is answered otherwise. It refers to
-    no entity by itself, so that one which has ended is freed although this still waits there."""
-    confirmed: bool | None = None
-    """The check of ownership for an answer from memory without a valid lease. ``False``: the store has been asked;
-    ``True``: it has confirmed that the shard was still ours when the call had been handled."""
+    is_last: bool = True
+    """False for a message that is not the last of those that came together: they are answered with that one."""
     lost: bool = False
     """True if its append is surely not stored."""
     refused: str = ""
@@ -52,11 +46,6 @@ class Answer(msgspec.Struct, eq=False):
     """The size of a query's reply that waits here, where it may be large."""
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
-
-    @property
-    def only_waits(self) -> bool:
-        """True if it stands for a call that has not been handled yet, and waits for all before it."""
-        return self.then is not None and self.append is None
 
 
 def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list[Call[Any]]]:
@@ -85,11 +74,11 @@ def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list
             broken = lost
             refused.add(answer.call.key)
             ending = HandlerFailed(str(answer.call.pid), f"the journal refuses what it decided: {answer.refused}")
-            true.append(Answer(answer.call, None, ending, answer.epoch, 0, durable=True))
+            true.append(Answer(answer.call, None, ending, 0))
         else:
             answer.durable = answer.durable or append is None or bool(append.events)
             true.append(answer)
-    answered = {answer.call for answer in true if answer.then is None}
+    answered = {answer.call for answer in true if answer.is_last}
     # Where the activation has ended among messages that came together, the others are still to be handled.
     again.update((answer.call, None) for answer in true if answer.call not in answered)
     _renew_notes(true)

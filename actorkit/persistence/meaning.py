@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 from uuid import UUID
 
 import msgspec
+from msgspec import inspect
 
 __all__ = ["NO_DEFAULT", "altered", "canonical", "fields_of", "parts_of", "shared"]
 
@@ -29,15 +30,8 @@ _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
 """Classes for which an equal value will do: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
-_FLAT: Final = (
-    msgspec.inspect.IntType,
-    msgspec.inspect.FloatType,
-    msgspec.inspect.BoolType,
-    msgspec.inspect.StrType,
-    msgspec.inspect.BytesType,
-    msgspec.inspect.NoneType,
-)
-_RECORDS: Final = (msgspec.inspect.StructType, msgspec.inspect.DataclassType, msgspec.inspect.NamedTupleType)
+_FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
+_RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
 _INT_MAX: Final = 1 << 63
 _SHOWN_CHARS: Final = 100
 
@@ -225,7 +219,7 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
     """The fields of a record (struct, dataclass, attrs, ``NamedTuple``), each with what gives its default; of anything
     else none."""
     try:
-        info = msgspec.inspect.type_info(cls)
+        info = inspect.type_info(cls)
     except (TypeError, NameError):
         return ()
     if not isinstance(info, _RECORDS):
@@ -237,17 +231,17 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
 def _deep_fields(cls: Any) -> tuple[str, ...]:
     """The fields of a record that are declared as more than numbers and texts."""
     known = {name for name, _ in fields_of(cls)}
-    info: Any = msgspec.inspect.type_info(cls) if known else None
+    info: Any = inspect.type_info(cls) if known else None
     return tuple(field.name for field in info.fields if not _is_flat(field.type)) if known else ()
 
 
-def _is_flat(declared: msgspec.inspect.Type) -> bool:
-    if isinstance(declared, msgspec.inspect.UnionType):
+def _is_flat(declared: inspect.Type) -> bool:
+    if isinstance(declared, inspect.UnionType):
         return all(map(_is_flat, declared.types))
-    return isinstance(declared, _FLAT)
+    return isinstance(declared, _FLAT | inspect.NoneType)
 
 
-def _default_of(field: msgspec.inspect.Field) -> Callable[[], Any]:
+def _default_of(field: inspect.Field) -> Callable[[], Any]:
     if field.default_factory is not msgspec.NODEFAULT:
         return cast("Callable[[], Any]", field.default_factory)
     return partial(_itself, NO_DEFAULT if field.default is msgspec.NODEFAULT else field.default)

@@ -16,8 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import structlog
 
@@ -44,8 +43,6 @@ from actorkit.persistence.snapshots import event_digest
 __all__ = ["Openings"]
 
 _log = structlog.get_logger("actorkit.persistence")
-
-T = TypeVar("T")
 
 _SHORT_EVENTS: Final = 100
 """Streams of up to so many events are opened together."""
@@ -95,30 +92,22 @@ class Openings:
 
     async def open(self, entity: Entity) -> None:
         """Opens one entity from all that its journal has, and settles what its predecessor has left."""
-        services, old = self._services, entity.predecessor
-        answers: list[Answer] = []
-        again: list[Call[Any]] = []
+        old = entity.predecessor
         try:
             if old is not None:
-                services.counters.settlements += 1
-                if not await self._is_final(entity, old):
-                    # Everything of the shard has left memory, and its calls are routed anew.
-                    return
+                await self._make_final(entity, old)
             if entity.ended:
+                # Everything of the shard has left memory, and its calls are routed anew.
                 return
-            epoch = entity.shard.epoch
             async with self._recoveries:
                 recovery = await self._recover(entity)
-            if old is not None and not await self._nobody_else_wrote(entity, epoch):
-                return
-            if old is not None and not entity.ended:
-                answers, again = await self._settle(entity, old, recovery)
+            answers, again = ([], []) if old is None else await self._settle(entity, old, recovery)
         except (JournalError, EventError) as error:
             if not entity.ended:
                 self._give_up(entity, error)
-            return
-        if not entity.ended:
-            self._begin(entity, recovery, answers, again)
+        else:
+            if not entity.ended:
+                self._begin(entity, recovery, answers, again)
 
     def _begin(self, entity: Entity, recovery: Recovery, answers: list[Answer], again: list[Call[Any]]) -> None:
         services = self._services
@@ -130,30 +119,26 @@ class Openings:
 
     # ------------------------------------------------------------------------------------------------------ settling
 
-    async def _is_final(self, entity: Entity, old: Entity) -> bool:
-        """Waits until nothing can be stored any more of what was under way. False: another process has the shard."""
+    async def _make_final(self, entity: Entity, old: Entity) -> None:
+        """Waits until nothing can be stored any more of what was under way, or the entity has ended."""
+        self._services.counters.settlements += 1
         if old.under_way and not old.doubt:
-            landed: asyncio.Future[None] = self._services.loop.create_future()
-            old.landed = partial(_end, landed, None)
-            await landed
-        if not old.doubt or entity.ended:
-            return True
-        epoch = max((answer.epoch for answer in old.answers or ()), default=entity.shard.epoch)
-        return await entity.shard.settle_doubt(epoch)
-
-    async def _nobody_else_wrote(self, entity: Entity, epoch: int) -> bool:
-        """True if what was read since ``epoch`` is all ours. A process may stand still before it has read, and find
-        what the next owner has stored since: then no sequence says what of ours is there."""
-        if entity.ended or entity.shard.lease_is_valid():
-            return not entity.ended
-        decided: asyncio.Future[bool] = self._services.loop.create_future()
-        entity.shard.confirm(epoch, partial(_end, decided))
-        return await decided and not entity.ended
+            landed = asyncio.Event()
+            old.landed = landed.set
+            await landed.wait()
+        if old.doubt and not entity.ended:
+            epochs = (answer.append.epoch for answer in old.answers or () if answer.append is not None)
+            entity.shard.raise_epoch(max(epochs, default=entity.shard.epoch))
+            await _valid_lease(entity)
 
     async def _settle(self, entity: Entity, old: Entity, recovery: Recovery) -> tuple[list[Answer], list[Call[Any]]]:
         """The answers that hold, and the calls that are to be handled again."""
-        left = [answer for answer in old.answers or () if not answer.only_waits]
-        answers, calls = settle(left, recovery.sequence)
+        # A process may stand still before it has read, and find what the next owner has stored since: then no sequence
+        # says what of ours is there.
+        await _valid_lease(entity)
+        if entity.ended:
+            return [], []
+        answers, calls = settle(old.answers or (), recovery.sequence)
         # Of messages that came together, some may have been handled: which ones the journal knows.
         again = [call for call in calls if call.queue_again(executed_perhaps=call.handler is DELIVERY)]
         for answer in answers:
@@ -163,7 +148,7 @@ class Openings:
         has_failed = bool(again) or any(not answer.durable and (answer.lost or old.doubt) for answer in answers)
         entity.fruitless = old.fruitless + 1 if has_failed and recovery.sequence == old.opened_at else 0
         if entity.fruitless:
-            await asyncio.sleep(min(_BACKOFF_FIRST_S * 2.0 ** min(entity.fruitless - 1, 10), _BACKOFF_MAX_S))
+            await _back_off(entity.fruitless)
         return answers, again
 
     async def _is_stored(self, entity: Entity, answer: Answer) -> bool:
@@ -190,8 +175,6 @@ class Openings:
         _log.error("entity.recovery_failed", entity=entity.stream, why=str(error))
         old = entity.predecessor
         for answer in (old.answers if old is not None else None) or ():
-            if answer.only_waits:
-                continue
             if answer.durable and answer.append is not None:
                 entity.let_out(answer)
             elif answer.call.progress == "running":
@@ -207,28 +190,19 @@ class Openings:
     async def _recover(self, entity: Entity) -> Recovery:
         """The state as the journal gives it; a store that cannot be reached is asked again for some time."""
         services = self._services
-        started_s, delay_s = services.loop.time(), _BACKOFF_FIRST_S
-        attempt = 1
+        started_s, page_events, attempt = services.loop.time(), services.settings.recovery_page_events, 1
         while True:
             try:
-                recovery = await recover(
-                    services.store,
-                    entity.entity_type,
-                    entity.stream,
-                    page_events=services.settings.recovery_page_events,
-                )
+                recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
                 break
             except JournalFailed as error:
                 services.fatal(error)
                 raise
-            except JournalCorrupt:
-                raise
             except JournalError as error:
-                if attempt == _ATTEMPTS or entity.ended:
+                if isinstance(error, JournalCorrupt) or attempt == _ATTEMPTS or entity.ended:
                     raise
                 _log.warning("entity.recovery_retried", entity=entity.stream, why=str(error))
-                await asyncio.sleep(delay_s)
-                delay_s = min(2 * delay_s, _BACKOFF_MAX_S)
+                await _back_off(attempt)
                 attempt += 1
         for sequence, why in recovery.ignored:
             services.counters.snapshots_ignored += 1
@@ -256,6 +230,13 @@ class Openings:
             snapshots.save(snapshot)
 
 
-def _end(future: asyncio.Future[T], result: T) -> None:
-    if not future.done():
-        future.set_result(result)
+async def _back_off(failures: int) -> None:
+    await asyncio.sleep(min(_BACKOFF_FIRST_S * 2.0 ** min(failures - 1, 10), _BACKOFF_MAX_S))
+
+
+async def _valid_lease(entity: Entity) -> None:
+    """Returns once the lease of the entity's shard has been valid, or the entity has ended."""
+    if not entity.ended and not entity.shard.lease_is_valid():
+        told = asyncio.Event()
+        entity.shard.wait_for_lease(told.set)
+        await told.wait()

@@ -10,24 +10,14 @@ import inspect
 import types
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import (
-    Any,
-    Final,
-    Generic,
-    Protocol,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-    overload,
-)
+from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, overload
 
 import msgspec
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
+from actorkit.persistence.signatures import hints_of
 
 __all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
 
@@ -67,7 +57,7 @@ class Published(Generic[A, R]):
         self.indexed = NOTHING_INDEXED
         """The fields by which the read model finds entries; known once the class has been defined."""
         self._indexes = indexes
-        self._encoding: Encoding | None = None
+        self._encoding: Encoding
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -91,7 +81,7 @@ class Published(Generic[A, R]):
         value = self.function(actor)
         if value is None:
             return None
-        encoding = self._declared
+        encoding = self._encoding
         try:
             data = encoding.encode(value)
             shown = encoding.decode(data)
@@ -113,7 +103,7 @@ class Published(Generic[A, R]):
     def decode(self, data: bytes) -> R:
         """The value that travels as these bytes. Raises ``ValueError`` where they are none of the declared type."""
         try:
-            value: R = self._declared.decode(data)
+            value: R = self._encoding.decode(data)
             return value
         except UNDECODABLE as error:
             raise ValueError(f"no value of what {self.name} publishes: {error}") from error
@@ -121,31 +111,19 @@ class Published(Generic[A, R]):
     @property
     def is_coded(self) -> bool:
         """See ``Encoding``."""
-        return self._declared.is_coded
+        return self._encoding.is_coded
 
     def as_record(self) -> type[msgspec.Struct]:
         """All that is published: as ``Signature.as_record`` of a method without arguments."""
         return msgspec.defstruct(self.name, [("return", self.type)])
 
-    @property
-    def _declared(self) -> Encoding:
-        if self._encoding is None:
-            raise DeclarationError(f"{self.name} is not a method of a persistent actor")
-        return self._encoding
-
-
-class Publishes(Protocol):
-    """The result of ``@published`` with options: a decorator that keeps the method's types."""
-
-    def __call__(self, function: Callable[[A], R | None], /) -> Published[A, R]:
-        """Declares the method."""
-        ...
-
 
 @overload
 def published(function: Callable[[A], R | None], /) -> Published[A, R]: ...
 @overload
-def published(*, version: int = 1, indexes: Sequence[Index] = ()) -> Publishes: ...
+def published(
+    *, version: int = 1, indexes: Sequence[Index] = ()
+) -> Callable[[Callable[[A], R | None]], Published[A, R]]: ...
 def published(
     function: Callable[[Any], Any] | None = None, /, *, version: int = 1, indexes: Sequence[Index] = ()
 ) -> Any:
@@ -167,13 +145,7 @@ def published(
 def _declared_type(where: str, function: Callable[..., Any], namespace: Mapping[str, Any]) -> Any:
     if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
         raise DeclarationError(f"{where} is published: it must be a plain method, which is not async")
-    try:
-        hints = get_type_hints(function, localns=dict(namespace), include_extras=True)
-    except NameError as error:
-        raise DeclarationError(
-            f"an annotation of {where} cannot be resolved: {error}; the types of what is published must be importable "
-            "where the actor class is defined"
-        ) from error
+    hints = hints_of(where, function, namespace)
     if "return" not in hints:
         raise DeclarationError(f"{where} does not say what it publishes: annotate it, as in -> int | None")
     declared = hints["return"]

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import Rejected
-from actorkit.persistence.encoding import check_size
 from actorkit.persistence.untyped import restored, tagged
 
 __all__ = [
@@ -21,7 +20,6 @@ __all__ = [
     "decode_metadata",
     "decode_outcome",
     "decode_stored_call",
-    "detached",
     "encode_metadata",
     "encode_outcome",
     "encode_rejection",
@@ -95,10 +93,3 @@ def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:
     attributes = {name: tagged(value, name) for name, value in vars(rejected).items()}
     args = tuple(tagged(value, "an argument") for value in rejected.args)
     return _encoder.encode(CommandOutcome(digest, code=rejected.code, args=args, attributes=attributes))
-
-
-def detached(rejected: Rejected) -> Rejected | None:
-    """The refusal as its caller gets it, wherever that is. Raises as ``encode_rejection``."""
-    stored = encode_rejection(b"", rejected)
-    check_size("its refusal", stored)
-    return decode_outcome(stored).rejection()

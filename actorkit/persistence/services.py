@@ -26,39 +26,25 @@ __all__ = ["Counters", "EntityServices", "ShardOwnership"]
 class ShardOwnership(Protocol):
     """The activation of the shard that an entity belongs to."""
 
-    @property
-    def shard(self) -> int: ...
-
-    @property
-    def epoch(self) -> int:
-        """The epoch of this activation; grows when the owner raises it itself."""
-        ...
-
-    @property
-    def unbroken_since(self) -> int:
-        """The epoch since which nobody else can have owned it."""
-        ...
-
-    @property
-    def direct(self) -> bool:
-        """True if calls of this process may go straight to its entities."""
-        ...
+    number: int
+    epoch: int
+    """The epoch of this activation; grows when the owner raises it itself."""
+    tenure: int
+    """The epoch since which nobody else can have owned it."""
+    direct: bool
+    """True if calls may go straight to its entities."""
 
     def lease_is_valid(self) -> bool:
         """True if the lease holds now, by a fresh reading of a clock that counts suspend time."""
         ...
 
-    def confirm(self, epoch: int, decided: Callable[[bool], None]) -> None:
-        """Asks the store whether this process still owns the shard, without anybody else having owned it since it did
-        under ``epoch``; ``decided`` is called once, later."""
+    def wait_for_lease(self, then: Callable[[], None]) -> None:
+        """Has ``then`` called once, later: when the lease holds, or is lost and all entities have ended."""
         ...
 
-    async def settle_doubt(self, epoch: int) -> bool:
-        """Raises the epoch, so that an append under ``epoch`` that is in doubt, or was fenced, is never stored later.
-
-        Returns whether this process still owns the shard. If so, what the journal says afterwards is final for
-        everything that was sent under ``epoch``.
-        """
+    def raise_epoch(self, above: int) -> None:
+        """Has the epoch raised, unless it is above that one already. Once the lease holds again, an append that is in
+        doubt can never be stored any more."""
         ...
 
 

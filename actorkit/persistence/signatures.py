@@ -13,7 +13,6 @@ import inspect
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from copy import deepcopy
-from functools import partial
 from hashlib import blake2b
 from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
@@ -24,7 +23,7 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
 
-__all__ = ["Signature"]
+__all__ = ["Signature", "hints_of"]
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
@@ -47,7 +46,7 @@ class Signature:
         """``bound``: the first parameter is given by whoever runs it, and no argument."""
         self.name = function.__name__
         self.where = f"{owner}.{self.name}"
-        hints = self._hints(function, namespace)
+        hints = hints_of(self.where, function, namespace)
         if "return" not in hints:
             raise DeclarationError(f"{self.where} does not say what it returns: annotate it (-> None for nothing)")
         parameters = list(inspect.signature(function).parameters.values())[bound:]
@@ -81,15 +80,6 @@ class Signature:
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
         """True if calls may mean the same to a release that does not know all of their parts."""
 
-    def _hints(self, function: Callable[..., Any], namespace: Mapping[str, Any]) -> dict[str, Any]:
-        try:
-            return get_type_hints(function, localns=dict(namespace), include_extras=True)
-        except NameError as error:
-            raise DeclarationError(
-                f"an annotation of {self.where} cannot be resolved: {error}; types of handlers must be importable "
-                "where the actor class is defined"
-            ) from error
-
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
         name, default = parameter.name, parameter.default
         if parameter.kind not in _POSITIONAL and parameter.kind is not inspect.Parameter.KEYWORD_ONLY:
@@ -107,11 +97,8 @@ class Signature:
                 f"the default of a parameter of {self.where} is none of its type: {error}"
             ) from error
         # Whoever gets a default may change it.
-        return (
-            name,
-            declared,
-            msgspec.field(default_factory=partial(_given if encoding.is_value else deepcopy, default)),
-        )
+        make = (lambda: default) if encoding.is_value else (lambda: deepcopy(default))
+        return name, declared, msgspec.field(default_factory=make)
 
     def as_record(self) -> type[msgspec.Struct]:
         """All that calls send, there and back: a record of the arguments and of ``return``."""
@@ -230,6 +217,16 @@ class Signature:
         return invoke if self.arguments_are_values else with_copies
 
 
+def hints_of(where: str, function: Callable[..., Any], namespace: Mapping[str, Any]) -> dict[str, Any]:
+    """The types that a function is annotated with. Raises ``DeclarationError`` for one that cannot be resolved."""
+    try:
+        return get_type_hints(function, localns=dict(namespace), include_extras=True)
+    except NameError as error:
+        raise DeclarationError(
+            f"an annotation of {where} cannot be resolved: {error}; its types must be importable where it is defined"
+        ) from error
+
+
 def _kind_left_open(declared: Any) -> type[Any] | None:
     """The kind of collection that handlers get where the type of a parameter, as ``Sequence[str]``, does not say it."""
     origin = get_origin(declared)
@@ -253,7 +250,3 @@ def _names_in(arguments: bytes) -> Iterator[Any]:
             left += part.values()
         elif isinstance(part, list):
             left += part
-
-
-def _given(default: object) -> object:
-    return default

@@ -13,21 +13,23 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.journal.protocols import Append, Recorded, StoredSnapshot
+from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE, encoder_of
 from actorkit.persistence.fingerprint import fingerprint
 from actorkit.persistence.meaning import altered, shared
+from actorkit.persistence.state import State
 
 __all__ = [
     "OTHER_CODE",
+    "OTHER_HISTORY",
+    "UNFIT",
     "append_digest",
     "encode_snapshot",
     "encode_state",
     "event_digest",
     "next_snapshot",
     "not_given_again",
-    "open_snapshot",
     "restore_state",
 ]
 
@@ -36,6 +38,8 @@ _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
 OTHER_CODE: Final = "made by other code: the @applies methods, or what they use, have changed since"
 """The reason for ignoring a snapshot that was right under an earlier release."""
+OTHER_HISTORY: Final = "of another history: its event is not the journal's"
+UNFIT: Final = "undecodable"
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
@@ -54,28 +58,16 @@ _FORMAT = 1
 
 def event_digest(event: Recorded) -> bytes:
     """The identity of one event: equal only for the same event with the same cause, time and epoch."""
-    return _digest(
-        event.stream,
-        event.sequence,
-        event.type,
-        event.version,
-        event.time_us,
-        event.epoch,
-        event.payload,
-        event.metadata,
-    )
+    return _digest(event, event.sequence, event)
 
 
 def append_digest(append: Append) -> bytes:
     """The digest of the last event of an append, as ``event_digest`` gives it once it is stored."""
-    last = append.events[-1]
-    sequence = append.expected + len(append.events)
-    return _digest(
-        append.stream, sequence, last.type, last.version, append.time_us, append.epoch, last.payload, append.metadata
-    )
+    return _digest(append, append.expected + len(append.events), append.events[-1])
 
 
-def _digest(*parts: object) -> bytes:
+def _digest(of: Recorded | Append, sequence: int, event: Recorded | NewEvent) -> bytes:
+    parts = of.stream, sequence, event.type, event.version, of.time_us, of.epoch, event.payload, of.metadata
     return blake2b(_encoder.encode(parts), digest_size=16).digest()
 
 
@@ -118,28 +110,22 @@ def encode_snapshot(
     return StoredSnapshot(stream, sequence, time_us, checksum + body)
 
 
-def open_snapshot(entity_type: EntityType, stored: StoredSnapshot) -> SnapshotBody | str:
-    """The snapshot's body, or why it is not usable."""
+def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
+    """The state in a snapshot, or why it is not usable. ``event`` is the one that the journal has in its place."""
     checksum, body = stored.payload[:_CHECKSUM_BYTES], stored.payload[_CHECKSUM_BYTES:]
     if blake2b(body, digest_size=_CHECKSUM_BYTES).digest() != checksum:
         return "corrupt"
     try:
         opened = _decoder.decode(body)
+        if opened.format != _FORMAT:
+            return "of another format"
+        if opened.code != fingerprint(entity_type.state):
+            return OTHER_CODE
+        if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
+            return OTHER_HISTORY
+        return msgspec.msgpack.decode(opened.state, type=entity_type.state)
     except UNDECODABLE:
-        return "corrupt"
-    if opened.format != _FORMAT:
-        return "of another format"
-    if opened.code != fingerprint(entity_type.state):
-        return OTHER_CODE
-    return opened
-
-
-def restore_state(entity_type: EntityType, body: SnapshotBody) -> Any | None:
-    """The state, or ``None`` where its bytes do not fit the declaration."""
-    try:
-        return msgspec.msgpack.decode(body.state, type=entity_type.state)
-    except UNDECODABLE:
-        return None
+        return UNFIT
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:

@@ -162,7 +162,7 @@ class _OfNode:
         return self._node.store
 
     def shards(self) -> list[int]:
-        return [shard.shard for shard in self._node.region.served_shards]
+        return [shard.number for shard in self._node.region.served_shards]
 
     def mark(self) -> object:
         return self._node.writer.batches, len(self._node.region.served_shards)

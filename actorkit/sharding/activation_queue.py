@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import OrderedDict, deque
-from collections.abc import Callable
 from itertools import accumulate
 from typing import Any, Final
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.sharding.shard import Shard
 
 __all__ = ["ActivationQueue"]
 
@@ -32,37 +32,19 @@ _HORIZON: Final = 2
 
 
 class _Line:
-    """The entities of one shard, in the order in which they were asked for: the older ones, then the newer ones."""
-
-    __slots__ = ("calls", "count", "newer", "newest_next", "older")
+    """The entities of one shard, in the order in which they were asked for."""
 
     def __init__(self) -> None:
-        self.older: deque[PersistenceId] = deque()
-        self.newer: deque[PersistenceId] = deque()
+        self.order: deque[PersistenceId] = deque()
         self.calls: dict[PersistenceId, list[Call[Any]]] = {}
         self.count = 0
         """The number of calls."""
         self.newest_next = True
 
-    def take(self) -> list[Call[Any]]:
-        """The calls that have not ended of the entity that is next."""
-        if self.newest_next:
-            pid = self.newer.pop() if self.newer else self.older.pop()
-        else:
-            pid = self.older.popleft() if self.older else self.newer.popleft()
-        return self.forget(pid)
-
-    def halve(self) -> None:
-        """Puts the middle between older and newer ones."""
-        while len(self.older) < len(self.newer):
-            self.older.append(self.newer.popleft())
-        while len(self.older) > len(self.newer) + 1:
-            self.newer.appendleft(self.older.pop())
-
-    def forget(self, pid: PersistenceId) -> list[Call[Any]]:
-        calls = self.calls.pop(pid)
-        self.count -= len(calls)
-        return _living(calls)
+    @property
+    def middle(self) -> int:
+        """The place of the entity that would have to wait longest."""
+        return (len(self.order) - 1) // 2
 
 
 class ActivationQueue:
@@ -72,21 +54,17 @@ class ActivationQueue:
         """``calls_max``: calls of one shard that wait; ``entity_calls_max``: calls of one entity."""
         self._calls_max = calls_max
         self._entity_calls_max = entity_calls_max
-        self._lines: OrderedDict[int, _Line] = OrderedDict()
+        self._lines: OrderedDict[Shard, _Line] = OrderedDict()
         """The line of each shard; the one that is next stands first."""
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
         """Between one tick and the next, while some had to wait: how long it lasted, and how many came into memory."""
 
-    def __len__(self) -> int:
-        """The number of entities that wait."""
-        return sum(len(line.calls) for line in self._lines.values())
-
     def __bool__(self) -> bool:
         return bool(self._lines)
 
-    def add(self, shard: int, call: Call[Any]) -> list[Call[Any]]:
+    def add(self, shard: Shard, call: Call[Any]) -> list[Call[Any]]:
         """Queues a call for an entity that is not in memory. Returns the calls that are shed for lack of room.
 
         Where too many wait for the shard, that is the entity in the middle, which would have to wait longest.
@@ -97,7 +75,7 @@ class ActivationQueue:
         calls = line.calls.get(call.pid)
         if calls is None:
             calls = line.calls[call.pid] = []
-            line.newer.append(call.pid)
+            line.order.append(call.pid)
         elif len(calls) >= self._entity_calls_max:
             return [call]
         calls.append(call)
@@ -109,29 +87,21 @@ class ActivationQueue:
             calls.pop()
             line.count -= 1
             return [call]
-        line.halve()
-        return self._drop(shard, line, line.older.pop())
+        return self._take_out(shard, line, line.middle)
 
-    def next(self, ready: Callable[[int], bool]) -> tuple[int, PersistenceId, list[Call[Any]]] | None:
-        """Takes out the entity that comes into memory next, from a shard that is ready."""
-        for shard in list(self._lines):
-            if not ready(shard):
-                continue
+    def next(self) -> tuple[Shard, list[Call[Any]]] | None:
+        """Takes out the calls of the entity that comes into memory next, from a shard whose entities take calls."""
+        while (shard := next((each for each in self._lines if each.direct), None)) is not None:
             line = self._lines[shard]
-            calls: list[Call[Any]] = []
-            while line.calls and not calls:
-                calls = line.take()
-            if line.calls:
-                self._lines.move_to_end(shard)
-            else:
-                del self._lines[shard]
-            if calls:
+            if calls := self._take_out(shard, line, -1 if line.newest_next else 0):
+                if line.order:
+                    self._lines.move_to_end(shard)
                 line.newest_next = not line.newest_next
                 self._done += 1
-                return shard, calls[0].pid, calls
+                return shard, calls
         return None
 
-    def take(self, shard: int) -> list[Call[Any]]:
+    def take(self, shard: Shard) -> list[Call[Any]]:
         """Takes out all calls of a shard."""
         line = self._lines.pop(shard, None)
         return [] if line is None else [call for calls in line.calls.values() for call in _living(calls)]
@@ -161,24 +131,24 @@ class ActivationQueue:
         sums = [0, *accumulate(sizes)]
         hopeless: list[Call[Any]] = []
         for shard, line in list(self._lines.items()):
-            line.halve()
-            while line.older:
-                pid = line.older[-1]
-                rounds = 2 * min(len(line.older) - 1, len(line.newer))
+            while line.order:
+                pid, rounds = line.order[line.middle], 2 * line.middle
                 smaller = bisect_right(sizes, rounds)
                 before = sums[smaller] + rounds * (len(sizes) - smaller)
                 until_s = max((call.deadline for call in _living(line.calls[pid])), default=now)
                 if until_s > horizon_s or (until_s > now and before <= rate * (until_s - now)):
                     break
-                hopeless += self._drop(shard, line, line.older.pop())
-                line.halve()
+                hopeless += self._take_out(shard, line, line.middle)
         return hopeless
 
-    def _drop(self, shard: int, line: _Line, pid: PersistenceId) -> list[Call[Any]]:
-        calls = line.forget(pid)
-        if not line.calls:
+    def _take_out(self, shard: Shard, line: _Line, place: int) -> list[Call[Any]]:
+        """Takes out the entity at that place, and returns those of its calls that have not ended."""
+        calls = line.calls.pop(line.order[place])
+        del line.order[place]
+        line.count -= len(calls)
+        if not line.order:
             del self._lines[shard]
-        return calls
+        return _living(calls)
 
 
 def _living(calls: list[Call[Any]]) -> list[Call[Any]]:

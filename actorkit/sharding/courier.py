@@ -23,18 +23,7 @@ from actorkit.clock import Clock
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
-from actorkit.journal.protocols import (
-    ANY,
-    Append,
-    Appended,
-    AppendResult,
-    Due,
-    Journal,
-    Lane,
-    Reminder,
-    Sending,
-    Settlement,
-)
+from actorkit.journal.protocols import ANY, Append, Appended, Due, Journal, Lane, Reminder, Sending, Settlement
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.encoding import UNDECODABLE
@@ -127,8 +116,8 @@ class Courier:
 
     def served(self, shard: Shard) -> None:
         """Looks for what is due in a shard that is now served here."""
-        self._waiting[shard.shard] = {}
-        self._due(shard.shard, 0)
+        self._waiting[shard.number] = {}
+        self._due(shard.number, 0)
 
     def owes(self, shard: int) -> None:
         """Notes that others have added to what the shard owes, and it is due."""
@@ -233,7 +222,7 @@ class Courier:
         try:
             while not self._closed and (room := self._room):
                 now_us = self._clock.wall_us()
-                served = [shard.shard for shard in self._region.served_shards]
+                served = [shard.number for shard in self._region.served_shards]
                 shards = [shard for shard in served if next_us.get(shard, 0) <= now_us]
                 if not shards:
                     break
@@ -267,7 +256,7 @@ class Courier:
     def _take(self, due: Due, come_since: int = 0) -> None:
         """Starts a delivery in the next turn of the loop: its receiver may be the entity that is reporting it now."""
         key = due.stream, due.name, due.lane
-        if key in self._under_way or not self._region.shard(due.shard).direct:
+        if key in self._under_way or not self._region.shards[due.shard].direct:
             self._due(due.shard, 0)
             return
         self._under_way[key] = come_since
@@ -293,14 +282,8 @@ class Courier:
             # No newer release has sent it, which would be here soon: people have to look at it.
             self._append(due, stream=target, settles=misfit)
             return
-        call: Call[Any] = Call(
-            self._region,
-            PersistenceId.parse(target),
-            DELIVERY,
-            (due.stream, None if due.lane else due.name, due.calls),
-            None,
-            self._settings.delivery_deadline_s,
-        )
+        pid, args = PersistenceId.parse(target), (due.stream, None if due.lane else due.name, due.calls)
+        call: Call[Any] = Call(self._region, pid, DELIVERY, args, None, self._settings.delivery_deadline_s)
         # What was tried before may still be under way at its receiver.
         call.attempt = 1 + (due.tries > 0)
         self._calls[due.stream, due.name, due.lane] = call
@@ -368,22 +351,18 @@ class Courier:
 
     def _append(self, due: Due, stream: str = "", **what: Any) -> None:
         """Changes what the journal has of this, under the fence of its shard."""
-        shard = self._region.shard(due.shard)
+        shard = self._region.shards[due.shard]
         append = Append(due.shard, shard.epoch, stream or due.stream, ANY, (), self._clock.wall_us(), b"", **what)
         try:
             self._writer.submit(append, partial(self._changed, due, append))
         except (JournalError, Overloaded) as error:
-            self._ended(due, error)
+            self._changed(due, append, error)
 
-    def _changed(self, due: Due, append: Append, result: AppendResult | JournalError) -> None:
-        self._ended(due, result)
-        if type(result) is Appended:
-            self.decided(append, result)
-
-    def _ended(self, due: Due, result: AppendResult | JournalError | Overloaded) -> None:
+    def _changed(self, due: Due, append: Append, result: object) -> None:
         """Ends a delivery: at once if the journal has stored its outcome, else after a pause."""
         if type(result) is Appended:
             self._let_go(due, may_have_more=due.lane and _may_have_more(due))
+            self.decided(append, result)
         else:
             # It is still due, unless somebody else has the shard: it would be tried again at once.
             self._loop.call_later(self._settings.redelivery_first_s, partial(self._let_go, due, may_have_more=True))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -17,7 +18,7 @@ import structlog
 
 from actorkit.clock import Clock
 from actorkit.errors import JournalError, Rejected
-from actorkit.ids import PersistenceId, shard_of
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import InboxStore, Posted, Taken
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.encoding import UNDECODABLE
@@ -45,59 +46,38 @@ class Inbox:
         self._courier = courier
         self._clock = clock
         self._poll_s = settings.inbox_poll_s
-        self._loop = asyncio.get_running_loop()
-        self._wait_s = 0.0
-        self._timer: asyncio.TimerHandle | None = None
-        self._reading = False
-        self._closed = False
+        self._told = asyncio.Event()
 
     def start(self) -> None:
-        """Starts taking in what is posted."""
+        """Starts taking in what is posted, until the region stops."""
         self._store.watch_inbox(self.look)
-        self.look()
-
-    def close(self) -> None:
-        self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._region.begin_task(self._keep_reading(), "actorkit.inbox")
 
     def look(self) -> None:
         """Looks for posted commands: at once, or again after the look that is under way."""
-        self._wait_s = 0.0
-        self._begin()
+        self._told.set()
 
-    def _begin(self) -> None:
-        if self._closed or self._reading:
-            return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._reading = True
-        self._region.begin_task(self._read(), "actorkit.inbox")
-
-    async def _read(self) -> None:
-        self._wait_s = min(max(self._wait_s * 2, _SOON_S), self._poll_s)
-        try:
-            after, last = 0, await self._store.last_posted()
-            while (
-                after < last and not self._closed and (page := await self._store.read_inbox(after=after, limit=_PAGE))
-            ):
-                after = page[-1].number
-                if await self._take(page):
-                    self._wait_s = _SOON_S
-        except JournalError as error:
-            _log.warning("inbox.not_read", why=str(error))
-            self._wait_s = self._poll_s
-        self._reading = False
-        if not self._closed:
-            self._timer = self._loop.call_later(self._wait_s, self._begin)
+    async def _keep_reading(self) -> None:
+        wait_s = 0.0
+        while not self._region.is_stopping:
+            wait_s = _SOON_S if self._told.is_set() else min(max(2 * wait_s, _SOON_S), self._poll_s)
+            self._told.clear()
+            try:
+                after, last = 0, await self._store.last_posted()
+                while after < last and (page := await self._store.read_inbox(after=after, limit=_PAGE)):
+                    after = page[-1].number
+                    if await self._take(page):
+                        wait_s = _SOON_S
+            except JournalError as error:
+                _log.warning("inbox.not_read", why=str(error))
+                wait_s = self._poll_s
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._told.wait()
 
     async def _take(self, page: list[Posted]) -> bool:
-        taken: list[Taken] = []
-        shards = self._store.shards
-        for posted in page:
-            shard = shard_of(f"{posted.type}/{posted.id}", shards)
-            if self._region.shard(shard).direct:
-                taken.append(message_of(posted, shard, self._region.handler))
+        placed = ((posted, self._region.shard_of(f"{posted.type}/{posted.id}")) for posted in page)
+        taken = [message_of(posted, shard.number, self._region.handler) for posted, shard in placed if shard.direct]
         if taken:
             await self._store.take_in(taken, time_us=self._clock.wall_us())
             for number in {each.shard for each in taken}:

@@ -1,13 +1,13 @@
 """Incoming (a shell): calls that other regions have sent to the shards that are owned here.
 
 A call runs only where it names the present tenure of its shard; all others are returned. So are those that were taken
-and cannot be run after all, because the shard has moved on: their senders keep the order.
+and cannot be run after all, because the shard has moved on: their senders keep the order. A reply or a return is not
+dropped as long as the connection lives, or its sender would wait in vain.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -15,16 +15,11 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
-from actorkit.ids import PersistenceId, shard_of
+from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.messages import (
-    Failure,
-    RemoteCall,
-    RemoteReply,
-    RemoteReturn,
-    failure_of,
-)
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, failure_of
 from actorkit.sharding.region import Region
 
 __all__ = ["Incoming"]
@@ -40,56 +35,41 @@ there and in the journal, so it waits."""
 class Incoming:
     """The owner's side of a region."""
 
-    def __init__(
-        self,
-        region: Region,
-        *,
-        shards: int,
-        accepts: Callable[[int, int], bool],
-        remoting: Remoting,
-    ) -> None:
-        """``accepts(shard, tenure)`` says whether a shard is owned here under that tenure, and takes calls."""
+    def __init__(self, region: Region, remoting: Remoting) -> None:
         self._region = region
-        self._here = region.memory.here
-        self._shards = shards
-        self._accepts = accepts
         self._remoting = remoting
         self._taken: dict[str, dict[int, Call[Any]]] = {}
         """Calls that were taken and have not ended, by sender and number."""
-        self._returns: dict[str, list[tuple[int, bool]]] = {}
-        """Calls to return after this turn of the loop, by sender: each one's number, and whether it may be stored."""
+        self._returns: dict[str, dict[int, bool]] = {}
+        """Calls to return after this turn of the loop, by sender and number, each with whether it may be stored."""
         self.received = 0
         """Count of calls received from other nodes, repetitions included."""
+        remoting.register(RemoteCall, self._take)
 
-    def call(self, sender: str, message: RemoteCall) -> None:
-        """Takes a call from the region at that address."""
+    def _take(self, peer: Peer, message: RemoteCall) -> None:
         self.received += 1
-        pid = PersistenceId(message.entity_type, message.entity_id)
+        sender, region, pid = peer.address, self._region, PersistenceId(message.entity_type, message.entity_id)
         try:
-            handler = self._region.handler(message.entity_type, message.handler)
+            handler = region.handler(pid.type, message.handler)
             args = handler.signature.decode_sent(message.arguments, message.digest)
-            entity = self._here.get(pid)
+            entity = region.memory.here.get(pid)
             # Hashing takes long, and an entity that is in memory knows its shard.
-            shard = shard_of(str(pid), self._shards) if entity is None else entity.shard.shard
-            if message.shard != shard:
+            shard = region.shard_of(str(pid)) if entity is None else region.shards[entity.shard.number]
+            if message.shard != shard.number:
                 raise ConfigurationError(f"{pid} is not in shard {message.shard}: the number of shards differs")
         except (ConfigurationError, msgspec.MsgspecError, ValueError, TypeError) as error:
-            refusal = Unavailable(
-                str(pid), f"the node at {self._remoting.address}, which owns it, cannot take it: {error}"
-            )
-            self._tell(sender, RemoteReply(message.number, failure=failure_of(refusal, str(pid))))
+            why = f"the node at {self._remoting.address}, which owns it, cannot take it: {error}"
+            self._fail(sender, message.number, pid, Unavailable(str(pid), why))
             return
-        call = self._region.arrived(pid, handler, args, message)
-        call.hand_back = partial(self._hand_back, sender, message)
-        if self._region.is_stopping or not self._accepts(message.shard, message.tenure):
-            call.hand_back(call)
+        if region.is_stopping or message.tenure != shard.served_tenure:
+            self._return(sender, message.number, acted=False)
             return
-        taken = self._taken.get(sender)
-        if taken is None:
-            taken = self._taken[sender] = {}
-        taken[message.number] = call
-        call.future.add_done_callback(partial(self._ended, sender, message.number, call))
-        self._region.enter(call)
+        call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s)
+        call.command_id, call.attempt, call.driver = message.command_id, message.attempt, message.driver
+        call.trace, call.hand_back = message.trace, partial(self._hand_back, sender, message)
+        self._taken.setdefault(sender, {})[message.number] = call
+        region.begin(call).add_done_callback(partial(self._ended, sender, message.number, call))
+        call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
         """Withdraws the sender's calls that have not begun: they come again, and must not overtake others then."""
@@ -99,64 +79,51 @@ class Incoming:
 
     def _ended(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
         """Replies to the sender of a call that has ended, unless it goes on elsewhere."""
-        taken = self._taken.get(sender)
-        if taken is not None:
-            taken.pop(number, None)
+        self._taken.get(sender, {}).pop(number, None)
         if not future.cancelled():
-            self._reply(sender, number, call, future)
+            error = future.exception() or self._reply(sender, number, call, future.result())
+            if error is not None:
+                self._fail(sender, number, call.pid, error)
 
-    def _reply(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
-        error = future.exception()
-        if error is None:
-            try:
-                reply = call.handler.signature.reply.encode(future.result())
-            except Exception as unfit:  # noqa: BLE001 - what cannot be encoded is the handler's failure
-                error = HandlerFailed(str(call.pid), f"its reply cannot be encoded: {unfit}")
-            else:
-                error = self._send_reply(sender, number, call, reply)
-                if error is None:
-                    return
-        if isinstance(error, CallError):
-            failure = failure_of(error, str(call.pid))
-        else:
-            failure = Failure("outcome-unknown", str(call.pid), f"it ended with {error!r}")
+    def _reply(self, sender: str, number: int, call: Call[Any], value: object) -> CallError | None:
+        """Sends a reply. Returns the error that the caller gets instead, where it cannot travel or finds no room."""
         try:
-            self._tell(sender, RemoteReply(number, failure=failure))
-        except WireError as unfit:
-            unknown = OutcomeUnknown(str(call.pid), f"how it ended cannot travel: {unfit}")
-            self._tell(sender, RemoteReply(number, failure=failure_of(unknown, str(call.pid))))
-
-    def _send_reply(self, sender: str, number: int, call: Call[Any], reply: bytes) -> CallError | None:
-        """Returns the error that the caller gets instead, where the reply cannot travel or finds no room."""
-        kind = call.handler.kind
-        fill = _FILL[kind] if len(reply) > _SMALL_BYTES else inf
+            reply = call.handler.signature.reply.encode(value)
+        except Exception as unfit:  # noqa: BLE001 - what cannot be encoded is the handler's failure
+            return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {unfit}")
+        fill = _FILL[call.handler.kind] if len(reply) > _SMALL_BYTES else inf
         try:
             if self._remoting.send(sender, RemoteReply(number, reply), fill) or fill == inf:
                 # What is always taken, except where nobody waits for it.
                 return None
             full = self._remoting.full(sender, fill)
-            if kind == "query":
+            if call.handler.kind == "query":
                 return full
             why = f"its reply of {len(reply)} bytes finds no room: {full.what} is at its limit ({full.limit})"
         except WireError as unfit:
             why = f"its reply cannot travel: {unfit}"
         return OutcomeUnknown(str(call.pid), f"it was executed, but {why}")
 
-    def _tell(self, sender: str, message: RemoteReply | RemoteReturn) -> None:
-        """Sends what its receiver waits for, however much waits for that already: there is at most one for each of its
-        calls. Without a connection nobody waits, and the calls come again."""
-        self._remoting.send(sender, message, inf)
+    def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
+        """Tells the sender, however much waits for it already: there is at most one answer for each of its calls."""
+        try:
+            self._remoting.send(sender, RemoteReply(number, failure=failure_of(error, str(pid))), inf)
+        except WireError as unfit:
+            unknown = OutcomeUnknown(str(pid), f"how it ended cannot travel: {unfit}")
+            self._remoting.send(sender, RemoteReply(number, failure=failure_of(unknown, str(pid))), inf)
 
     def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:
-        """Returns a call to its sender, with the others of this turn of the loop; the sender puts them in order."""
         call.withdraw()
+        self._return(sender, message.number, acted=call.attempt > message.attempt)
+
+    def _return(self, sender: str, number: int, *, acted: bool) -> None:
+        """Returns a call to its sender, with the others of this turn of the loop; the sender puts them in order."""
         if not self._returns:
             asyncio.get_running_loop().call_soon(self._send_returns)
-        self._returns.setdefault(sender, []).append((message.number, call.attempt > message.attempt))
+        self._returns.setdefault(sender, {})[number] = acted
 
     def _send_returns(self) -> None:
         returns, self._returns = self._returns, {}
         for sender, calls in returns.items():
-            numbers = tuple(number for number, _ in calls)
-            acted = tuple(number for number, has_acted in calls if has_acted)
-            self._tell(sender, RemoteReturn(numbers, acted))
+            acted = tuple(number for number, has_acted in calls.items() if has_acted)
+            self._remoting.send(sender, RemoteReturn(tuple(calls), acted), inf)

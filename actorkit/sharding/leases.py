@@ -1,7 +1,7 @@
-"""Leases (a shell): acquires shards for this process and gives them up, and says whether they still are its own.
+"""Leases (a shell): acquires the shards that belong here, hands off those that belong elsewhere, and tells the others.
 
-A shard that was acquired belongs to this node for as long as it is a member, which ``Cluster`` finds out once a second
-for all of them together. So what is to be confirmed waits for its next announcement.
+The placement says where each shard belongs, and follows the members that are up. A shard that was acquired is this
+node's for as long as it is a member, which ``Cluster`` finds out once a second for all of them together.
 
 Each request to the store has a time limit; a request that is not answered in time is given up and sent again. The store
 may carry it out all the same, later. So after any failure it is looked for some time whether this node has shards by
@@ -11,291 +11,267 @@ the store's account of which it does not know; it gives them up.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import asynccontextmanager
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
 
 import structlog
 
-from actorkit.errors import JournalError, JournalFailed, JournalUnavailable
-from actorkit.journal.protocols import Acquired, MemberStore
+from actorkit.cluster.cluster import Cluster
+from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.protocols import Acquired, Held, Store
+from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.handoff import Handoffs
+from actorkit.sharding.messages import ShardReleased, ShardsOwned
+from actorkit.sharding.placement import place
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["Leases", "LocalMember"]
+__all__ = ["Leases"]
+
+T = TypeVar("T")
 
 _log = structlog.get_logger("actorkit.sharding")
-_BACKOFF_FIRST_S = 0.05
-_BACKOFF_MAX_S = 1.0
-_AT_ONCE = 16
-_DOUBTFUL_S = 30.0
+_BACKOFF_FIRST_S: Final = 0.05
+_BACKOFF_MAX_S: Final = 1.0
+_AT_ONCE: Final = 16
+"""The number of acquired shards whose waiting calls are delivered before other work runs."""
+_LOOK_S: Final = 0.005
+"""The interval at which moving shards are looked at: rare waits for many things, not worth a signal from each."""
+_DOUBTFUL_S: Final = 30.0
 """The time after a failure during which the request may still be carried out."""
-_SAY_AGAIN_S = 60.0
+_SAY_AGAIN_S: Final = 60.0
 """The interval at which it is said again that shards are waited for, while they are the same owners'."""
 
 
-class LocalMember(Protocol):
-    """The membership of this node, as ``Cluster`` has it."""
-
-    @property
-    def owner(self) -> str:
-        """The name under which this life of the node owns shards; empty while it may own none."""
-        ...
-
-    def valid(self) -> bool:
-        """True as long as nobody else can own what is owned here."""
-        ...
-
-    def look(self) -> None:
-        """Asks the store at once whether this node still is a member."""
-        ...
-
-
 class Leases:
-    """All leases of one process."""
+    """All shards, as one process has them. Implements ``ShardOwner``."""
 
     def __init__(
         self,
-        store: MemberStore,
+        store: Store,
+        cluster: Cluster,
+        remoting: Remoting,
         *,
-        membership: LocalMember,
         settings: ShardingSettings,
         acquired: Callable[[Shard, bool, int], None],
         lost: Callable[[Shard], None],
+        quiet: Callable[[Shard], bool],
         fatal: Callable[[JournalFailed], None],
     ) -> None:
-        """``acquired(shard, unbroken, head)`` and ``lost(shard)`` tell the region; ``unbroken`` as ``Shard.acquired``
-        has it."""
+        """Calls ``acquired(shard, unbroken, head)``, and ``lost(shard)`` for one that is lost or handed off. Nothing
+        happens unless ``keep_acquiring`` and ``keep_handing_off`` run."""
         self._store = store
-        self._membership = membership
+        self._cluster = cluster
+        self._remoting = remoting
         self._settings = settings
         self._acquired = acquired
         self._lost = lost
         self._fatal = fatal
-        self._held: dict[int, Shard] = {}
-        self._wanted: dict[int, Shard] = {}
-        self._wake = asyncio.Event()
-        self._retry: asyncio.TimerHandle | None = None
-        """The timer for asking again for shards that others have: one for all, set anew by each answer."""
-        self._confirmations: list[tuple[Shard, int, Callable[[bool], None]]] = []
-        """The arguments of each ``confirm`` that has no answer, in order; at most one for each entity in memory."""
-        self._given_up: dict[int, int] = {}
-        """The epochs of shards that were given up, of which the store has not been told."""
-        self._giving_up = asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
+        self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet)
+        self._up: dict[str, str] = {}
+        """The addresses of the members that the placement was made for, by name."""
+        self._placed = asyncio.Event()
+        self._may_acquire = asyncio.Event()
+        self._is_releasing = False
         self._doubtful_until_s = float("-inf")
         """The loop's time until which the store may still carry out a request that it has not answered."""
-        self._task: asyncio.Task[None] | None = None
-        self.held_by: dict[int, str] = {}
-        """Wanted shards that another member has, and which."""
         self._said_owners: set[str] = set()
         self._say_again_s = 0.0
+        self.tenures: dict[int, int] = {}
+        """Shards whose calls are taken here, each with its tenure, as the others were told."""
+        self.handed_off = 0
+        """Count of shards that were handed to others."""
+        self.taken = 0
+        """Count of shards that were acquired: handed over, or taken over from an owner that was lost."""
+        remoting.register(ShardReleased, lambda peer, message: self._may_acquire.set())
+        cluster.subscribe(self._place)
 
-    def start(self) -> None:
-        self._task = asyncio.create_task(self._acquire_wanted(), name="actorkit.leases")
-        self._task.add_done_callback(self._ended)
+    @property
+    def waits_for_shards(self) -> bool:
+        """True if some shard should be owned here, and is not yet."""
+        return any(shard.belongs_here and not shard.epoch for shard in self.shards)
+
+    async def served(self) -> None:
+        """Returns when every shard that should be owned here is."""
+        while self.waits_for_shards:
+            await asyncio.sleep(_LOOK_S)
+
+    async def handed_over(self) -> None:
+        """Returns when no shard is owned here any more, or nobody is there to take any; at the latest after
+        ``ShardingSettings.drain_timeout_s``. The node is leaving, so the placement gives it nothing."""
+        until_s = self._loop.time() + self._settings.drain_timeout_s
+        while self._is_releasing or any(shard.epoch for shard in self.shards):
+            if self._loop.time() >= until_s or not self._cluster.up:
+                break
+            await asyncio.sleep(_LOOK_S)
+        # What others have sent to the shards that they took for ours is on its way back to them.
+        await asyncio.sleep(2 * _LOOK_S)
 
     async def stop(self) -> None:
-        """Gives all shards up."""
-        if self._retry is not None:
-            self._retry.cancel()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-        await self.release([*self._held.values(), *self._wanted.values()])
+        """Gives all shards up, so that others need not wait for their leases to run out."""
+        await self._release(self._lose([shard for shard in self.shards if shard.epoch]))
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        """Reports a crash of the task as fatal: without it, shards would have no owner."""
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.critical("leases.crashed", task=task.get_name(), exc_info=error)
-            self._fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
+    # --------------------------------------------------------------------------------------------------- the members
 
-    def want(self, shard: Shard) -> None:
-        self._held.pop(shard.shard, None)
-        self._wanted[shard.shard] = shard
-        self._wake.set()
+    def _place(self) -> None:
+        """Says where each shard belongs. While nobody can own any, they stay where they are."""
+        up = {member.node.name: member.address for member in self._cluster.up}
+        if up and up != self._up:
+            self._up = up
+            for shard, name in zip(self.shards, place(len(self.shards), up), strict=True):
+                shard.belongs_here = up[name] == self._remoting.address
+                shard.belongs_to = None if shard.belongs_here else up[name]
+            self._placed.set()
+            self._may_acquire.set()
 
-    def unwant(self, shard: Shard) -> None:
-        """Stops acquiring a shard. A request on its way that acquires it all the same is undone."""
-        self._wanted.pop(shard.shard, None)
-        self.held_by.pop(shard.shard, None)
+    def confirmed(self) -> None:
+        self._wake_waiters()
+        self._may_acquire.set()
 
-    def ask_now(self) -> None:
-        """Asks at once for the wanted shards, which may be free now."""
-        if self._wanted:
-            self._wake.set()
+    def excluded(self) -> None:
+        for number, epoch in self._lose([shard for shard in self.shards if shard.epoch]).items():
+            _log.warning("leases.lost", shard=number, epoch=epoch)
 
-    async def release(self, shards: Sequence[Shard]) -> None:
-        """Gives shards up, so that others need not wait for their leases to run out.
+    def connected(self, address: str) -> None:
+        """Tells a node that is newly connected which shards are owned here."""
+        if self.tenures:
+            self._remoting.send(address, ShardsOwned(self.tenures))
 
-        A store that does not answer is not waited for: then others do wait.
-        """
-        epochs = {shard.shard: shard.epoch for shard in shards if shard.epoch}
-        for shard in shards:
-            self._held.pop(shard.shard, None)
-            self.unwant(shard)
-            shard.lost()
-        self._settle()
-        await self._give_up(epochs)
+    def _tell(self) -> None:
+        """Tells the others what is served here now; whoever misses it reads it in the store."""
+        tenures = {shard.number: tenure for shard in self.shards if (tenure := shard.served_tenure) is not None}
+        if tenures != self.tenures:
+            self.tenures = tenures
+            self._cluster.serves(tenures)
+            for address in sorted(peer.address for peer in self._remoting.peers):
+                self.connected(address)
 
-    async def _give_up(self, epochs: dict[int, int]) -> None:
-        """Releases shards in the store, one request at a time: those given up meanwhile go together in the next. A
-        caller whose shards went with another's request waits for no further one."""
-        owner = self._membership.owner
-        if not epochs or not owner:
-            return
-        self._given_up.update(epochs)
-        try:
-            async with _limit(self._settings.acquire_timeout_s), self._giving_up:
-                # Whoever comes to give something up in the same turn of the loop goes along.
-                await asyncio.sleep(0)
-                if epochs.items() & self._given_up.items():
-                    together, self._given_up = self._given_up, {}
-                    await self._store.release(together, owner=owner)
-        except JournalError as error:
-            self._report(error, "leases.not_released")
+    def _ask_store(self) -> None:
+        if self._cluster.valid():
+            self._may_acquire.set()
+        else:
+            self._cluster.look()
 
-    async def _release_unknown(self, owner: str) -> None:
-        """Gives up what this node has only by the store's account."""
-        try:
-            async with _limit(self._settings.acquire_timeout_s):
-                statuses = await self._store.status()
-        except JournalError as error:
-            self._report(error, "leases.not_compared")
-            return
-        known = self._held.keys() | self._wanted.keys()
-        await self._give_up(
-            {each.shard: each.epoch for each in statuses if each.owner == owner and each.shard not in known}
-        )
+    def _wake_waiters(self) -> None:
+        for shard in self.shards:
+            for then in shard.take_waiters():
+                try:
+                    then()
+                except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
+                    _log.critical("leases.waiter_crashed", shard=shard.number, exc_info=error)
 
     # ----------------------------------------------------------------------------------------------------- acquiring
 
-    async def _acquire_wanted(self) -> None:
+    async def keep_acquiring(self) -> None:
+        """Asks the store for the wanted shards whenever one may be free, for ever."""
         delay_s = _BACKOFF_FIRST_S
         while True:
-            await self._wake.wait()
-            self._wake.clear()
-            owner = self._membership.owner
-            if owner and asyncio.get_running_loop().time() < self._doubtful_until_s:
+            wants_any = any(shard.wanted for shard in self.shards)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._settings.acquire_retry_s if wants_any else None):
+                    await self._may_acquire.wait()
+            self._may_acquire.clear()
+            owner = self._cluster.owner
+            if owner and self._loop.time() < self._doubtful_until_s:
                 await self._release_unknown(owner)
-            numbers = sorted(self._wanted)
+            numbers = [shard.number for shard in self.shards if shard.wanted]
             if not owner or not numbers:
-                # ``confirmed`` wakes it once this node may own some.
                 continue
-            try:
-                async with _limit(self._settings.acquire_timeout_s):
-                    answers = await self._store.acquire(numbers, owner=owner)
-            except JournalError as error:
-                self._report(error, "leases.not_acquired")
+            answers = await self._request(self._store.acquire(numbers, owner=owner), "leases.not_acquired")
+            if answers is None:
                 await asyncio.sleep(delay_s)
                 delay_s = min(2 * delay_s, _BACKOFF_MAX_S)
-                self._wake.set()
-                continue
-            delay_s = _BACKOFF_FIRST_S
-            if owner != self._membership.owner:
-                # What was given was given to a life of this node that has ended.
-                self._wake.set()
-                continue
-            unwanted: dict[int, int] = {}
-            given = 0
-            for answer in answers:
-                shard = self._wanted.get(answer.shard)
-                if shard is None:
-                    if isinstance(answer, Acquired):
-                        unwanted[answer.shard] = answer.epoch
-                    continue
-                if isinstance(answer, Acquired):
-                    del self._wanted[answer.shard]
-                    self.held_by.pop(answer.shard, None)
-                    self._held[answer.shard] = shard
-                    unbroken = shard.acquired(answer.epoch)
-                    self._acquired(shard, unbroken, answer.head)
-                    if (given := given + 1) % _AT_ONCE == 0:
-                        # All that has waited for them has just been delivered: other work runs in between.
-                        await asyncio.sleep(0)
-                else:
-                    self.held_by[answer.shard] = answer.owner
-                    if shard.epoch:
-                        # It was ours, and its epoch was to be raised.
-                        self._lose(shard)
-            self._settle()
-            await self._give_up(unwanted)
-            self._say_who_is_waited_for()
-            if self._retry is not None:
-                self._retry.cancel()
-                self._retry = None
-            if self._wanted:
-                self._retry = asyncio.get_running_loop().call_later(self._settings.acquire_retry_s, self._wake.set)
+                self._may_acquire.set()
+            else:
+                delay_s = _BACKOFF_FIRST_S
+                await self._take(answers, owner)
 
-    def _say_who_is_waited_for(self) -> None:
+    async def _take(self, answers: Sequence[Acquired | Held], owner: str) -> None:
+        unwanted: dict[int, int] = {}
+        for count, answer in enumerate(answers, 1):
+            if owner != self._cluster.owner:
+                # What was given was given to a life of this node that has ended.
+                return
+            shard = self.shards[answer.shard]
+            if isinstance(answer, Held):
+                if shard.epoch:
+                    _log.warning("leases.lost", shard=shard.number, epoch=shard.epoch)
+                    self._lose([shard])
+            elif shard.wanted:
+                unbroken = shard.acquired(answer.epoch)
+                self.taken += not unbroken
+                self._acquired(shard, unbroken, answer.head)
+                if count % _AT_ONCE == 0:
+                    await asyncio.sleep(0)
+            else:
+                unwanted[answer.shard] = answer.epoch
+        self._tell()
+        self._wake_waiters()
+        self._say_who_is_waited_for([answer.owner for answer in answers if isinstance(answer, Held)])
+        await self._release(unwanted)
+
+    def _say_who_is_waited_for(self, of_shards: list[str]) -> None:
         """Logs the owners that are waited for: when there is a new one, and now and then while the wait lasts."""
-        owners = set(self.held_by.values())
-        now_s = asyncio.get_running_loop().time()
+        owners, now_s = set(of_shards), self._loop.time()
         if not owners <= self._said_owners or (owners and now_s >= self._say_again_s):
             self._say_again_s = now_s + _SAY_AGAIN_S
-            _log.info(
-                "leases.waiting",
-                owners=sorted(owners),
-                shards=len(self.held_by),
-                hint="they hand these shards over, or are gone soon",
-            )
+            hint = "they hand these shards over, or are gone soon"
+            _log.info("leases.waiting", owners=sorted(owners), shards=len(of_shards), hint=hint)
         self._said_owners = owners
 
-    # -------------------------------------------------------------------------------------------- told by membership
+    # ----------------------------------------------------------------------------------------------------- giving up
 
-    def confirmed(self) -> None:
-        """Notes that this node's membership was renewed, so that its shards are still its own."""
-        self._settle()
-        if self._wanted or asyncio.get_running_loop().time() < self._doubtful_until_s:
-            self._wake.set()
+    async def keep_handing_off(self) -> None:
+        """Releases the shards that ``Handoffs`` names, all of one look in one request, for ever."""
+        while True:
+            self._placed.clear()
+            drained = self._handoffs.look(self._loop.time())
+            self._tell()
+            if drained:
+                self._is_releasing = True
+                await self._release(self._lose(drained))
+                self._is_releasing = False
+                self.handed_off += len(drained)
+                self._handoffs.released(self._loop.time(), drained)
+                for shard in drained:
+                    if shard.belongs_to is not None:
+                        self._remoting.send(shard.belongs_to, ShardReleased(shard.number))
+            else:
+                await (asyncio.sleep(_LOOK_S) if self._handoffs.moving else self._placed.wait())
 
-    def excluded(self) -> None:
-        """Marks all shards as lost: this node was excluded, so others may own them."""
-        for shard in list(self._held.values()):
-            del self._held[shard.shard]
-            self._lose(shard)
-        # Whoever is told may want others, or these no more.
-        for shard in list(self._wanted.values()):
-            if shard.epoch:
-                self._lose(shard)
-        self._settle()
+    def _lose(self, shards: Sequence[Shard]) -> dict[int, int]:
+        """Ends the tenures of these shards, and returns the epochs that they had."""
+        epochs = {shard.number: shard.epoch for shard in shards}
+        for shard in shards:
+            shard.lost()
+            self._lost(shard)
+        self._tell()
+        self._wake_waiters()
+        self._may_acquire.set()
+        return epochs
 
-    def _lose(self, shard: Shard) -> None:
-        _log.warning("leases.lost", shard=shard.shard, epoch=shard.epoch)
-        shard.lost()
-        self._lost(shard)
+    async def _release(self, epochs: dict[int, int]) -> None:
+        if epochs and (owner := self._cluster.owner):
+            await self._request(self._store.release(epochs, owner=owner), "leases.not_released")
 
-    # ---------------------------------------------------------------------------------------------------- confirming
+    async def _release_unknown(self, owner: str) -> None:
+        """Gives up what this node has only by the store's account."""
+        statuses = await self._request(self._store.status(), "leases.not_compared") or ()
+        others = {shard.number for shard in self.shards if not shard.epoch and not shard.wanted}
+        await self._release({its.shard: its.epoch for its in statuses if its.owner == owner and its.shard in others})
 
-    def confirm(self, shard: Shard, epoch: int, decided: Callable[[bool], None]) -> None:
-        self._confirmations.append((shard, epoch, decided))
-        self._membership.look()
-
-    def _settle(self) -> None:
-        """Says what is known by now to those who wait for it."""
-        asked, self._confirmations = self._confirmations, []
-        for shard, epoch, decided in asked:
-            # A later epoch confirms nothing where somebody else may have written in between.
-            unbroken = shard.epoch != 0 and epoch >= shard.unbroken_since
-            if unbroken and not shard.lease_is_valid():
-                self._confirmations.append((shard, epoch, decided))
-                continue
-            try:
-                decided(unbroken)
-            except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
-                _log.critical("leases.decision_crashed", shard=shard.shard, exc_info=error)
-
-    def _report(self, error: JournalError, what: str) -> None:
-        _log.warning(what, why=str(error))
-        self._doubtful_until_s = asyncio.get_running_loop().time() + _DOUBTFUL_S
-        if isinstance(error, JournalFailed):
-            self._fatal(error)
-
-
-@asynccontextmanager
-async def _limit(within_s: float) -> AsyncGenerator[None, None]:
-    """A time limit for one request. Raises ``JournalUnavailable``, although it may yet be carried out: see above."""
-    try:
-        async with asyncio.timeout(within_s):
-            yield
-    except TimeoutError:
-        raise JournalUnavailable(f"the store has not answered within {within_s:g} s") from None
+    async def _request(self, request: Awaitable[T], failed: str) -> T | None:
+        """Awaits a request to the store, for a limited time. Logs a failure under that name, and returns ``None``."""
+        within_s = self._settings.acquire_timeout_s
+        try:
+            async with asyncio.timeout(within_s):
+                return await request
+        except (JournalError, TimeoutError) as error:
+            _log.warning(failed, why=str(error) or f"the store has not answered within {within_s:g} s")
+            self._doubtful_until_s = self._loop.time() + _DOUBTFUL_S
+            if isinstance(error, JournalFailed):
+                self._fatal(error)
+            return None

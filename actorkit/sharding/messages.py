@@ -41,18 +41,7 @@ from actorkit.errors import (
 from actorkit.ids import ENTITY_ID_MAX_CHARS, Trace
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
-__all__ = [
-    "MESSAGES",
-    "REMAINING_MAX_S",
-    "TEXT_MAX_CHARS",
-    "Failure",
-    "RemoteCall",
-    "RemoteReply",
-    "RemoteReturn",
-    "ShardReleased",
-    "ShardsOwned",
-    "failure_of",
-]
+__all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardReleased", "ShardsOwned", "failure_of"]
 
 TEXT_MAX_CHARS = 2_000
 """Longer explanations of errors are cut when they travel."""
@@ -151,9 +140,6 @@ class ShardReleased(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     shard: _Count
 
 
-MESSAGES = (RemoteCall, RemoteReply, RemoteReturn, ShardsOwned, ShardReleased)
-"""The messages that are to be registered with remoting."""
-
 _OVERLOADED = "overloaded"
 _REJECTED = "rejected"
 _KINDS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
@@ -165,7 +151,7 @@ _KINDS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
 _NAMES = {cls: kind for kind, cls in _KINDS.items()}
 
 
-def failure_of(error: CallError, target: str) -> Failure:
+def failure_of(error: BaseException, target: str) -> Failure:
     """The form in which an error travels; a subclass that is not known travels as the nearest class that is.
 
     ``target`` names the entity, for errors that do not. A refusal whose details MessagePack cannot hold arrives as

@@ -7,9 +7,7 @@ bounded loads: Mirrokni, Thorup and Zadimoghaddam, 2018).
 
 Points depend on names alone: a node that is started again under its name gets its shards back.
 
-The shell calls ``place`` whenever the members that may own shards have changed, and gives the result to ``Handoffs``
-(what this node is to take and to give away). A placement is only a wish: the lease in the store says who owns a shard,
-so that nodes with different views do no harm.
+A placement is only a wish: the lease in the store says who owns a shard, so that nodes with different views do no harm.
 """
 
 from __future__ import annotations
@@ -19,9 +17,8 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import blake2b
-from typing import TypeAlias
 
-__all__ = ["LOAD_SLACK", "Placement", "place"]
+__all__ = ["LOAD_SLACK", "place"]
 
 LOAD_SLACK = 0.1
 """ε of the paper: how much more than its fair share a member may be given. Less: evener load, and more shards move
@@ -35,32 +32,27 @@ _DIGESTS = 3
 """30 points for each member: shares before bounding are within about a fifth of fair."""
 _MEMBERS_CACHED = 4_096
 
-Placement: TypeAlias = tuple[str | None, ...]
-"""The name of the node that should own each shard; ``None`` where no member can."""
 
-
-def place(shards: int, members: Iterable[str]) -> Placement:
-    """The owner of each shard. Members are names: their order does not matter, and each counts once.
+def place(shards: int, members: Iterable[str]) -> list[str]:
+    """The owner of each shard. Members are names, at least one: their order does not matter, and each counts once.
 
     256 shards on 1,000 members take some 15 ms (60 ms the first time, when their points are not known yet),
     on ten members 0.2 ms.
     """
     names = sorted(set(members))
-    if not names:
-        return (None,) * shards
     left = [math.ceil(round((1 + LOAD_SLACK) * shards / len(names), 6))] * len(names)
     # A point and the number of its member in one integer: sorting and searching these is fastest.
     bits = len(names).bit_length()
     ring = sorted([point << bits | number for number, name in enumerate(names) for point in _points(name)])
     mask, size = (1 << bits) - 1, len(ring)
-    owners: list[str | None] = []
+    owners: list[str] = []
     for shard in range(shards):
         at = bisect_right(ring, _shard_point(shard) << bits)
         while not left[number := ring[at % size] & mask]:
             at += 1
         left[number] -= 1
         owners.append(names[number])
-    return tuple(owners)
+    return owners
 
 
 @lru_cache(maxsize=_MEMBERS_CACHED)

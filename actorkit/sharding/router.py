@@ -1,158 +1,141 @@
-"""Router (a shell): carries out what routing decides, for the calls of this process whose shards others may own.
-
-What goes wrong with one call ends that call.
-"""
+"""Router (a shell): carries out what routing decides. What goes wrong with one call ends that call."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from actorkit.cluster.cluster import Cluster
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.effects import Effects
-from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
-from actorkit.sharding.routing import Deliver, Effect, Fail, Routing, SendCall
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
+from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
+from actorkit.sharding.shard import Shard
 
 __all__ = ["Router"]
 
 
 class Router:
-    """The sender's side of a region."""
+    """The sender's side of a region. Whoever gives ``routing`` an input calls ``carry_out`` afterwards."""
 
     def __init__(
         self,
         routing: Routing,
-        *,
+        cluster: Cluster,
         remoting: Remoting,
-        deliver: Callable[[Call[Any]], None],
+        deliver: Callable[[Shard, Call[Any]], None],
         drives: Callable[[Call[Any]], bool],
-        look: Callable[[], None],
+        *,
         margin_s: float,
     ) -> None:
         """``deliver`` takes a call to its entity here, ``drives`` says if a step of a workflow is still this node's to
-        take, ``look`` reads in the store who owns what. ``margin_s`` of the
-        time that remains for a call is left for the way back."""
+        take. ``margin_s`` of the time that remains for a call is left for the way back."""
         self._routing = routing
+        self._cluster = cluster
         self._remoting = remoting
-        self._send = remoting.send
         self._deliver = deliver
         self._drives = drives
-        self._look = look
         self._margin_s = margin_s
         self._loop = asyncio.get_running_loop()
-        self._effects = Effects(routing, self._do)
+        self._timer: asyncio.TimerHandle | None = None
+        self._told: dict[str, dict[int, int]] = {}
+        """The shards that each member has said last, in the store, that it owns; by address."""
         self.sent = 0
         """Count of calls sent to other nodes, repetitions included."""
+        remoting.register(RemoteReply, self._answered)
+        remoting.register(RemoteReturn, self._returned)
+        remoting.register(ShardsOwned, self._owned)
+        cluster.subscribe(self._members_changed)
 
     def close(self) -> None:
-        """Stops sending, and ends the calls that are held back."""
-        self._effects.cancel_timer()
-        for call in self._routing.give_up():
-            call.give_up("its node has stopped")
-
-    @property
-    def pipelines(self) -> Container[PersistenceId]:
-        """Entities of which calls are on their way, which a new one must not overtake. Always up to date."""
-        return self._routing.pipelines
-
-    @property
-    def pending(self) -> int:
-        """The number of calls that are held back, or sent and not answered."""
-        return self._routing.count
-
-    def owner(self, shard: int) -> str | None:
-        """The address of the other node to which calls of the shard go now, if there is one."""
-        return self._routing.owner(shard)
-
-    # -------------------------------------------------------------------------------------------------------- inputs
-
-    def submit(self, shard: int, call: Call[Any]) -> None:
-        self._routing.submit(self._loop.time(), call, shard)
-        self._effects.carry_out()
-
-    def members(self, addresses: Collection[str], *, has_owners: bool) -> None:
-        """Takes the addresses of all living members, and whether any of them may own shards."""
-        self._routing.members(self._loop.time(), addresses, has_owners=has_owners)
-        self._effects.carry_out()
-
-    def acquired(self, shard: int, tenure: int) -> None:
-        self._routing.acquired(shard, tenure)
-        self._effects.carry_out()
-
-    def released(self, shard: int) -> None:
-        self._routing.released(shard)
-
-    def told(self, address: str, shards: Iterable[tuple[int, int]]) -> None:
-        """Notes that a node owns these shards, each since that tenure."""
-        self._routing.told(address, shards)
-        self._effects.carry_out()
+        if self._timer is not None:
+            self._timer.cancel()
 
     def connected(self, address: str) -> None:
         self._routing.connected(address)
-        self._effects.carry_out()
+        self.carry_out()
 
     def disconnected(self, address: str) -> None:
-        self._routing.disconnected(self._loop.time(), address)
-        self._effects.carry_out()
+        self._routing.disconnected(address)
+        self.carry_out()
 
-    def returned(self, address: str, message: RemoteReturn) -> None:
-        self._routing.returned(self._loop.time(), address, message.numbers, frozenset(message.acted))
-        self._effects.carry_out()
+    def _members_changed(self) -> None:
+        members, owned = self._cluster.members, self._cluster.owned
+        # Before the store has answered, nobody knows who else is there.
+        has_owners = not self._cluster.valid() or any(member.owns for member in members)
+        self._routing.members({member.address for member in members}, has_owners=has_owners)
+        for address, tenures in owned.items():
+            if self._told.get(address) != tenures:
+                self._routing.told(address, tenures)
+        self._told = owned
+        self.carry_out()
 
-    def answered(self, address: str, message: RemoteReply) -> None:
-        call = self._routing.answered(address, message.number)
+    def _owned(self, peer: Peer, message: ShardsOwned) -> None:
+        self._routing.told(peer.address, message.shards)
+        self.carry_out()
+
+    def _returned(self, peer: Peer, message: RemoteReturn) -> None:
+        self._routing.returned(peer.address, message.numbers, frozenset(message.acted))
+        self.carry_out()
+
+    def _answered(self, peer: Peer, message: RemoteReply) -> None:
+        call = self._routing.answered(peer.address, message.number)
         if call is not None:
             _end(call, message)
-        self._effects.carry_out()
+        self.carry_out()
 
-    # ------------------------------------------------------------------------------------------------------- effects
+    def _tick(self) -> None:
+        self._timer = None
+        self._routing.tick(self._loop.time())
+        if self._routing.waiting:
+            # The store may know an owner of which we were not told.
+            self._cluster.look()
+        self.carry_out()
 
-    def _do(self, effect: Effect) -> None:
-        if type(effect) is SendCall:
-            self._send_call(effect)
-        elif type(effect) is Deliver:
-            self._deliver(effect.call)
-        elif type(effect) is Fail:
-            effect.call.fail(effect.error)
-        else:
-            self._look()
+    def carry_out(self) -> None:
+        """Sends, delivers and ends calls as routing has decided."""
+        while effects := self._routing.poll():
+            for effect in effects:
+                if isinstance(effect, Shed):
+                    effect.call.fail(effect.error)
+                elif effect.node is None:
+                    self._deliver(effect.shard, effect.call)
+                elif (failure := self._send(effect.node, effect)) is not None:
+                    self._routing.answered(effect.node, effect.number)
+                    effect.call.fail(failure)
+        if self._routing.waiting and self._timer is None:
+            self._timer = self._loop.call_later(TICK_S, self._tick)
 
-    def _send_call(self, effect: SendCall) -> None:
-        call = effect.call
-        now_s = self._loop.time()
+    def _send(self, node: str, dispatch: Dispatch) -> CallError | None:
+        """Sends a call, or returns why it surely was not sent."""
+        call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
-        failure: CallError
         if not self._drives(call):
-            failure = Unavailable(str(call.pid), "its workflow is not run here any more")
-        elif remaining_s > 0:
-            call.progress = "running"
-            try:
-                if self._send(effect.node, _message(effect, remaining_s, now_s - call.begun_s)):
-                    self.sent += 1
-                    return
-                failure = self._remoting.full(effect.node)
-            except WireError as error:
-                failure = Unavailable(str(call.pid), f"it cannot be sent to {effect.node}: {error}")
-        else:
-            failure = Unavailable(str(call.pid), "too little time was left to send it")
-        self._routing.answered(effect.node, effect.number)
-        call.progress = "queued"
-        call.fail(failure)
+            return Unavailable(str(call.pid), "its workflow is not run here any more")
+        if remaining_s <= 0:
+            return Unavailable(str(call.pid), "too little time was left to send it")
+        try:
+            if not self._remoting.send(node, _message(dispatch, remaining_s, now_s - call.begun_s)):
+                return self._remoting.full(node)
+        except WireError as error:
+            return Unavailable(str(call.pid), f"it cannot be sent to {node}: {error}")
+        call.progress = "running"
+        self.sent += 1
+        return None
 
 
-def _message(effect: SendCall, remaining_s: float, age_s: float) -> RemoteCall:
-    call = effect.call
+def _message(dispatch: Dispatch, remaining_s: float, age_s: float) -> RemoteCall:
+    call = dispatch.call
     signature, args = call.handler.signature, call.args
     return RemoteCall(
-        effect.number,
-        effect.shard,
-        effect.tenure,
+        dispatch.number,
+        dispatch.shard.number,
+        dispatch.tenure,
         call.pid.type,
         call.pid.id,
         call.handler.name,

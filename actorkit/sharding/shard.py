@@ -1,118 +1,106 @@
-"""Shard (a shell): what this process holds of one shard, and the calls that wait for it.
+"""Shard: all that this process knows of one shard: where it belongs, who owns it, and the calls that wait for it.
 
 Writes are safe by the epoch alone, which every append carries. The lease says how long answers may rest on memory: as
 long as this node surely is a member, which holds for all of its shards. It is counted from before the node announced
 itself, and shortened by the greatest error of the clock's rate: only that rate is trusted (Gray and Cheriton, "Leases",
 1989).
+
+Each ownership has a number, its *tenure*: the epoch since which nobody else can have owned the shard. Tenures only
+grow, and whatever has no answer when one ends is routed anew. Pure.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 
 from actorkit.persistence.calls import Call
 
-__all__ = ["Leaseholder", "Shard"]
-
-
-class Leaseholder(Protocol):
-    """Acquires and confirms leases for all shards of the process."""
-
-    def want(self, shard: Shard) -> None:
-        """Has the shard acquired under a new epoch."""
-        ...
-
-    def confirm(self, shard: Shard, epoch: int, decided: Callable[[bool], None]) -> None:
-        """Asks the store whether the shard is still ours under this epoch."""
-        ...
+__all__ = ["Shard"]
 
 
 class Shard:
-    """Implements ``ShardOwnership`` for the entities of one shard."""
+    """One shard, whoever owns it. Implements ``ShardOwnership`` for its entities."""
 
-    __slots__ = (
-        "_doubts",
-        "_leaseholder",
-        "_valid",
-        "direct",
-        "doubtful",
-        "draining",
-        "epoch",
-        "ready",
-        "shard",
-        "unbroken_since",
-        "waiting",
-    )
-
-    def __init__(self, shard: int, leaseholder: Leaseholder, valid: Callable[[], bool]) -> None:
-        """``valid()`` says whether this node surely is a member."""
-        self.shard = shard
+    def __init__(self, number: int, is_member: Callable[[], bool], ask_store: Callable[[], None]) -> None:
+        """``ask_store`` is called when an entity waits for the lease."""
+        self.number = number
+        self.belongs_here = False
+        self.belongs_to: str | None = None
+        """The address of the other node that should own it, if any."""
         self.epoch: int = 0
         """The epoch under which it is owned here; 0: it is not."""
-        self.unbroken_since = 0
-        """The epoch since which nobody else can have owned it, and everything of it in memory counts."""
+        self.tenure = 0
+        """The present or last tenure here: everything of the shard in memory counts since that epoch."""
         self.ready = False
         """True if it is owned; not while its epoch is being raised."""
         self.draining = False
         """True during a hand-off: what was begun comes to its end, and no more is begun."""
         self.direct = False
         """True if its entities take calls: it is ready, and not draining."""
-        self.waiting: deque[Call[Any]] = deque()
-        """Calls that came while its entities took none, in order."""
         self.doubtful = False
         """True after its epoch was raised, while its entities may not know yet which of their appends are stored."""
-        self._leaseholder = leaseholder
-        self._valid = valid
-        self._doubts: list[asyncio.Future[bool]] = []
+        self.owner: str | None = None
+        """The other node that has said last that it owns the shard; ``None``: it is gone, or was followed by us."""
+        self.owner_tenure = 0
+        """The newest tenure that is known of any node."""
+        self.refuses = False
+        """True if the owner has returned a call of its own tenure, as one that stops does: it is tried again later."""
+        self.waiting: list[Call[Any]] = []
+        """The calls that can go neither to their entities nor to another node now."""
+        self.out = 0
+        """The number of calls that another node has, and has not answered."""
+        self.out_to: tuple[str | None, int] | None = None
+        """The node and the tenure that they went to; ``None``: one has come back, and nothing may follow them."""
+        self._is_member = is_member
+        self._ask_store = ask_store
+        self._waiters: dict[Callable[[], None], None] = {}
 
-    def drain(self) -> None:
-        """Begins to hand it off."""
-        self.draining, self.direct = True, False
+    @property
+    def wanted(self) -> bool:
+        """True if it is to be acquired: it belongs here, or its epoch is to be raised."""
+        return not self.ready and (self.belongs_here or self.epoch != 0)
+
+    @property
+    def served_tenure(self) -> int | None:
+        """The tenure whose calls are taken from other nodes, if any."""
+        return self.tenure if self.epoch and not self.draining else None
 
     def lease_is_valid(self) -> bool:
-        return self.ready and self._valid()
-
-    # ---------------------------------------------------------------------------------------------- told by the store
+        return self.ready and self._is_member()
 
     def acquired(self, epoch: int) -> bool:
-        """Takes the epoch that the store has given. Returns true if ownership was unbroken: then memory still
-        counts."""
+        """Takes the epoch that the store has given. True: ownership was unbroken, so memory still counts."""
         unbroken = self.epoch != 0 and epoch == self.epoch + 1
         self.epoch = epoch
         if not unbroken:
-            self.unbroken_since = epoch
-        self.ready, self.direct = True, not self.draining
-        self._settle_doubts(owned=True)
+            self.tenure = epoch
+        self.ready, self.direct, self.doubtful = True, not self.draining, True
+        if self.tenure > self.owner_tenure:
+            self.owner, self.owner_tenure = None, self.tenure
         return unbroken
+
+    def drain(self) -> None:
+        """Begins to hand it off. There is no way back: a call may have been returned while the next is on its way."""
+        self.draining, self.direct = True, False
 
     def lost(self) -> None:
         """Marks the shard as not owned: nothing of it in memory counts, even if we have it again."""
         self.epoch = 0
         self.ready = self.direct = self.draining = False
-        self._settle_doubts(owned=False)
 
-    # ------------------------------------------------------------------------------------------- asked by its entities
-
-    def confirm(self, epoch: int, decided: Callable[[bool], None]) -> None:
-        self._leaseholder.confirm(self, epoch, decided)
-
-    async def settle_doubt(self, epoch: int) -> bool:
-        if self.ready and self.epoch > epoch:
-            return True
-        if not self.epoch:
-            return False
-        if self.ready:
+    def raise_epoch(self, above: int) -> None:
+        if self.ready and self.epoch <= above:
             self.ready = self.direct = False
-            self._leaseholder.want(self)
-        doubt: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._doubts.append(doubt)
-        return await doubt
+            self._ask_store()
 
-    def _settle_doubts(self, *, owned: bool) -> None:
-        doubts, self._doubts = self._doubts, []
-        for doubt in doubts:
-            if not doubt.done():
-                doubt.set_result(owned)
+    def wait_for_lease(self, then: Callable[[], None]) -> None:
+        self._waiters[then] = None
+        self._ask_store()
+
+    def take_waiters(self) -> list[Callable[[], None]]:
+        """Takes out who has waited for the lease, if it holds now or is lost."""
+        if not self._waiters or (self.epoch and not self.lease_is_valid()):
+            return []
+        waiters, self._waiters = self._waiters, {}
+        return list(waiters)

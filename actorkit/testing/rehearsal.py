@@ -77,7 +77,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         history = self.history
         if decision.ending is None:
             history = self._following(tuple(decision.events) or ((NO_EVENT,) if decision.has_decided else ()))
-            reminders.update(decision.reminders or {})
+            reminders.update(decision.reminders)
         left = {name: reminder for name, reminder in reminders.items() if reminder.at_us}
         return msgspec.structs.replace(self, history=history, reminders=left)
 
@@ -137,19 +137,19 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def sent(self) -> tuple[Call[Any], ...]:
         """The calls that others are to handle, in order."""
-        return () if self.decision.ending else tuple(self._made(each.call) for each in self.decision.sends or ())
+        return () if self.decision.ending else tuple(self._made(each.call) for each in self.decision.sends)
 
     @property
     def reminded(self) -> tuple[Reminded, ...]:
         """Reminders that it has set or taken back."""
-        set = () if self.decision.ending or self.decision.reminders is None else self.decision.reminders.values()
+        set = () if self.decision.ending else self.decision.reminders.values()
         return tuple(Reminded(name, at_us, self._made(call) if at_us else None) for name, at_us, call in set)
 
     def _made(self, stored: bytes) -> Call[Any]:
         """The call that the handler has made, of which this is the stored form."""
         asked = decode_stored_call(stored)
         wanted = asked.target, asked.handler, asked.arguments
-        for call in self.decision.made or ():
+        for call in self.decision.made:
             if (str(call.pid), call.handler.name, call.encoded_args) == wanted:
                 return call
         raise AssertionError(

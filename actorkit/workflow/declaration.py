@@ -9,7 +9,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, CallTarget
+from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.encoding import check_size
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory
@@ -48,10 +48,10 @@ class Workflow(Generic[P, R]):
         check_size(f"what {self.name} is given", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 
-    def reference(self, target: CallTarget, id: str, made: list[Call[Any]] | None = None) -> RunReference[P, R]:
+    def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """The run of that id; for whoever ``get``s it."""
         pid = PersistenceId.checked(self.name, id)
-        return RunReference(target, pid, self.beginning, self.signature.reply, made)
+        return RunReference(target, pid, self.beginning, self.signature.reply)
 
     def body(self, run: Run, arguments: bytes) -> Coroutine[Any, Any, R]:
         """Returns the body to run. Raises ``TypeError`` where the arguments do not fit any more."""

@@ -125,7 +125,7 @@ class Drive:
         self._pid = pid
         self._stream = str(pid)
         self.shard = shard
-        self._driver = shard.shard, shard.unbroken_since
+        self._driver = shard.number, shard.tenure
         self._workflow = workflow
         self._execution: Execution
         self._began_at = 0
@@ -222,7 +222,7 @@ class Drive:
     def _is_lost(self) -> bool:
         """True if another node may have gone on with the run, or is about to."""
         shard = self.shard
-        return not shard.epoch or shard.draining or shard.unbroken_since != self._driver[1]
+        return not shard.epoch or shard.draining or shard.tenure != self._driver[1]
 
     async def _take_up(self) -> None:
         """Reads the journal, and tells the body all that it was told before."""

@@ -6,14 +6,13 @@ The node that runs it is told who waits, and tells them. That may get lost, so t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast
 
 import msgspec
 
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import PersistenceId, shard_of
+from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.remoting.events import Peer
@@ -49,21 +48,10 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
 class Ends(Follower):
     """Follows runs for the program around the workflows."""
 
-    def __init__(
-        self,
-        region: Region,
-        remoting: Remoting,
-        listening: Listening,
-        *,
-        shards: int,
-        owner: Callable[[int], str | None],
-    ) -> None:
-        """``owner(shard)`` is the address of the other node that has the shard, if one is known."""
+    def __init__(self, region: Region, remoting: Remoting, listening: Listening) -> None:
         self._region = region
         self._remoting = remoting
         self.listen = listening.listen
-        self._shards = shards
-        self._owner = owner
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[asyncio.Future[tuple[bytes, bytes] | None], None]] = {}
         """The callers that wait here, by stream."""
@@ -99,8 +87,7 @@ class Ends(Follower):
         future: asyncio.Future[tuple[bytes, bytes] | None] = self._loop.create_future()
         waiting = self._waiting.setdefault(stream, {})
         waiting[future] = None
-        shard = shard_of(stream, self._shards)
-        if not self._region.shard(shard).direct and (owner := self._owner(shard)) is not None:
+        if (owner := self._region.routing.owner(self._region.shard_of(stream))) is not None:
             self._remoting.send(owner, RunFollowed(stream))
         timer = self._loop.call_later(within_s, _give_up, future)
         try:
@@ -124,7 +111,7 @@ class Ends(Follower):
 
     def _is_followed(self, peer: Peer, message: RunFollowed) -> None:
         stream = message.stream
-        if not self._region.shard(shard_of(stream, self._shards)).direct:
+        if not self._region.shard_of(stream).direct:
             return
         if len(self._followed) < _FOLLOWED_MAX:
             self._followed.setdefault(stream, {})[peer.address] = None

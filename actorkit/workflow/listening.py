@@ -7,13 +7,13 @@ while: so nothing has to be remembered of those who have gone.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Final, Protocol
 
 import msgspec
 
 from actorkit.errors import CallError, JournalError
-from actorkit.ids import PersistenceId, shard_of
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
@@ -66,14 +66,10 @@ class ActiveRuns(Protocol):
 class Listening:
     """Listens, and tells those who listen."""
 
-    def __init__(
-        self, region: Region, journal: Journal, remoting: Remoting, *, owner: Callable[[int], str | None]
-    ) -> None:
-        """``owner(shard)`` is the address of the other node that has the shard, if one is known."""
+    def __init__(self, region: Region, journal: Journal, remoting: Remoting) -> None:
         self._region = region
         self._journal = journal
         self._remoting = remoting
-        self._owner = owner
         self._loop = asyncio.get_running_loop()
         self.source: ActiveRuns
         self._number = 0
@@ -99,12 +95,12 @@ class Listening:
                 return
 
     async def _ask(self, stream: str, offset: int, life: str) -> PartsTold | None:
-        shard = shard_of(stream, self._journal.shards)
+        shard = self._region.shard_of(stream)
         number = self._number = self._number + 1
         asked = PartsAsked(number, stream, offset, life)
-        if self._region.shard(shard).direct:
+        if shard.direct:
             return await self._answer(asked)
-        owner = self._owner(shard)
+        owner = self._region.routing.owner(shard)
         if owner is None:
             return None
         future = self._asked[number] = self._loop.create_future()

@@ -40,21 +40,15 @@ class RunReference(Generic[P, R]):
     entities may ``send``.
     """
 
-    __slots__ = ("_beginning", "_made", "_pid", "_reply", "_target")
+    __slots__ = ("_beginning", "_pid", "_reply", "_target")
 
     def __init__(
-        self,
-        target: CallTarget,
-        pid: PersistenceId,
-        beginning: Callable[P, Beginning],
-        reply: Encoding,
-        made: list[Call[Any]] | None,
+        self, target: CallTarget, pid: PersistenceId, beginning: Callable[P, Beginning], reply: Encoding
     ) -> None:
         self._target = target
         self._pid = pid
         self._beginning = beginning
         self._reply = reply
-        self._made = made
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Starts the run, unless it has begun, and waits for its result.
@@ -124,10 +118,7 @@ class RunReference(Generic[P, R]):
 
     def _call(self, name: str, *args: object) -> Coroutine[Any, Any, Any]:
         # These arguments are made here, of what has been checked already.
-        call: Call[Any] = Call(self._target, self._pid, _handlers[name], args)
-        if self._made is not None:
-            self._made.append(call)
-        return call
+        return Call(self._target, self._pid, _handlers[name], args)
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"

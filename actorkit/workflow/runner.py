@@ -16,7 +16,7 @@ import structlog
 
 from actorkit.clock import Clock
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.ids import PersistenceId, shard_of
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Store
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
@@ -140,7 +140,7 @@ class Runner:
         self._look_for_runs(shard)
 
     def _look_for_runs(self, shard: Shard) -> None:
-        self._unread[shard.shard] = None
+        self._unread[shard.number] = None
         self._has_unread.set()
 
     def evicted(self, shard: Shard) -> None:
@@ -175,7 +175,7 @@ class Runner:
         """Goes on with a run, unless it is under way; from ``began`` if nothing else has happened yet."""
         if self._closed or stream in self._drives:
             return
-        shard = self.region.shard(shard_of(stream, self.store.shards))
+        shard = self.region.shard_of(stream)
         if not shard.direct:
             if shard.epoch:
                 # It is being handed off, which may yet come to nothing, or its epoch is raised.
@@ -192,7 +192,7 @@ class Runner:
             _log.error("workflow.unknown", run=stream, why=str(error))
             return
         self.begun += 1
-        tail = Tail(0, f"{shard.unbroken_since}.{self.begun}", partial(self.listening.changed, stream))
+        tail = Tail(0, f"{shard.tenure}.{self.begun}", partial(self.listening.changed, stream))
         drive = self._drives[stream] = Drive(self.services, pid, shard, workflow, tail)
         if not self._looks_around:
             self._looks_around = True

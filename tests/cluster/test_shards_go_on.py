@@ -20,7 +20,7 @@ def serving(world: World, *names: str) -> bool:
         system = world.node(name).system
         if system is None:
             return False
-        served += system.clustering.sharding.tenures
+        served += system.region.leases.tenures
     return sorted(served) == list(range(SHARDS))
 
 

@@ -21,7 +21,6 @@ from actorkit import (
 )
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.records import decode_metadata
-from actorkit.sharding.messages import RemoteCall
 from tests.persistence.actors import Account, Broke, Undecided
 from tests.persistence.kit import (
     Nodes,
@@ -407,12 +406,10 @@ async def test_a_command_that_is_sent_again_late_is_found_behind_many_newer_even
     await asyncio.sleep(600)
     for _ in range(30):
         await account.put(1)
-    call: Any = account.put(5)
-    call.close()
-    message = RemoteCall(1, 0, 0, "account", "a", "put", call.encoded_args, "c1", 60.0, attempt=2, age_s=601.0)
-    again = system.region.arrived(call.pid, call.handler, call.args, message)
-    system.region.enter(again)
-    assert await again.future == 5
+    call: Any = account.put.options(deadline_s=60)(5)
+    again = sent(system, call, command_id="c1", attempt=2)
+    call.begun_s -= 601.0
+    assert await again == 5
     assert await account.balance() == 35
 
 

@@ -107,9 +107,9 @@ async def test_calls_act_once_and_in_order_also_where_their_shard_is_lost_meanwh
 
     async def lose_shard() -> None:
         await turns(lost_after_turns)
-        shard = system.region.shard(0)
+        shard = system.region.shards[0]
         if shard.ready:
-            system.region.leases._lose(shard)
+            system.region.leases._lose([shard])
 
     for number, names in enumerate(product(CALLS, repeat=2)):
         account = system.get(Account, f"a{number}")

@@ -9,10 +9,8 @@ import pytest
 
 from actorkit import HandlerFailed
 from actorkit.errors import JournalUnavailable, OutcomeUnknown
-from actorkit.ids import shard_of
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import (
-    SHARDS,
     Batch,
     Relay,
     account_away_from,
@@ -168,7 +166,7 @@ async def test_refusals_that_wait_for_confirmation_are_decided_again_in_order(no
     await turns()
     assert Account.runs[-2:] == ["take 5", "take 3"]
     journal.leases_fail = None
-    shard = first.region.shard(shard_of("account/a", SHARDS))
+    shard = first.region.shard_of("account/a")
     await eventually(lambda: not shard.ready)
     takes.append(start(outcome(account.take(2))))
     await asyncio.sleep(1)

@@ -162,8 +162,8 @@ async def test_a_shard_that_is_lost_just_when_a_key_is_to_be_looked_up_harms_nob
     account = system.get(Account, "a")
     assert isinstance(await outcome(account.boom()), HandlerFailed), "it knows no keys any more"
     call = account.put.options(idempotency_key="k").begin(1)
-    shard = system.region.shard(shard_of("account/a", SHARDS))
-    system.region.leases._lose(shard)
+    shard = system.region.shard_of("account/a")
+    system.region.leases._lose([shard])
     assert await call == 1
     assert await account.balance() == 1
     assert nodes.fatal == []
@@ -177,11 +177,11 @@ async def test_an_activation_whose_shard_is_lost_while_it_is_being_opened_settle
     system = await nodes.start(journal, shards=SHARDS)
     account = system.get(Account, "a")
     assert await account.put(1) == 1
-    shard = system.region.shard(shard_of("account/a", SHARDS))
+    shard = system.region.shard_of("account/a")
     journal.hold()
     calls = [start(outcome(call)) for call in (account.put(2), account.boom(), account.put(3))]
     await turns()
-    system.region.leases._lose(shard)
+    system.region.leases._lose([shard])
     await eventually(lambda: shard.ready)
     assert shard.epoch == 2
     journal.let_go()

@@ -19,7 +19,7 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, RunNote
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import is_value
+from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.gate import Answer, settle
 from actorkit.persistence.repetitions import KeyMemory, Remembered
 from actorkit.persistence.signatures import Signature
@@ -54,7 +54,7 @@ class Line:
             expected, seen = seen, seen + events
             if events or has_outcome:
                 append = Append(0, 1, "account/a", expected, (NewEvent("", 0, b""),) * events, 0, b"", "k", b"")
-            answer = Answer(call, None, None, 1, seen, append, append is None)
+            answer = Answer(call, None, None, seen, append, append is None)
             self.answers.append(answer)
             self.stored.append(None if append is None else self._append(answer, events, expected, fate))
 
@@ -313,11 +313,10 @@ def test_a_record_may_hold_others_of_its_kind() -> None:
     assert chain.arguments_are_values
     assert chain.reply.is_value
     assert chain.bind((Link(1, Link(2)),), {}) == (Link(1, Link(2)),)
-    assert not is_value(Knot)
+    assert not Encoding(Knot, "").is_value
 
 
 def test_an_annotation_that_cannot_be_hashed_is_taken_as_it_is() -> None:
-    assert not is_value(Seconds)
     assert signature(Handlers.annotated).bind((1,), {}) == (1,)
 
 
@@ -399,7 +398,7 @@ def test_arbitrary_bytes_are_arguments_that_fit_or_a_type_error(junk: bytes) -> 
     ],
 )  # fmt: skip
 def test_only_what_is_immutable_throughout_is_a_value(declared: Any, value: bool) -> None:
-    assert is_value(declared) is value
+    assert Encoding(declared, "").is_value is value
 
 
 class _Shown(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 Around the three cores are a store with members and a fenced log, connections that keep order and break, entities that
 decide at once and wait for the store, nodes that crash, pause, come and go, and placements that differ. One seed gives
-one run; no asyncio, no real time. The shells' part is played as the docstrings of the cores ask for it.
+one run; no asyncio, no real time. The shells' part is played as ``Leases``, ``Router`` and ``Region`` do it.
 """
 
 from __future__ import annotations
@@ -15,28 +15,19 @@ from typing import Any
 
 import msgspec
 
+from actorkit.cluster.cluster import Look
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Announcement, Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Held, Presence
-from actorkit.sharding.handoff import (
-    Acquire,
-    AskNow,
-    Drain,
-    Evict,
-    Handoffs,
-    Offer,
-    Release,
-    Serve,
-    ShardPhase,
-    StopAcquiring,
-)
+from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardReleased, ShardsOwned
 from actorkit.sharding.placement import place
-from actorkit.sharding.routing import Deliver, ReadOwners, Routing, SendCall
+from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.settings import ShardingSettings
+from actorkit.sharding.shard import Shard
 
 __all__ = ["Call", "Model", "Node"]
 
@@ -76,10 +67,6 @@ class Call:
         self.state = "queued"
 
     @property
-    def pid(self) -> int:
-        return self.entity
-
-    @property
     def has_ended(self) -> bool:
         return self.ended_s is not None
 
@@ -108,10 +95,13 @@ class Wire(msgspec.Struct, frozen=True):
 class Item:
     """A call at its entity, from here (``peer`` is empty) or from another node."""
 
-    __slots__ = ("attempt", "call", "deadline_s", "is_true", "number", "peer")
+    __slots__ = ("attempt", "call", "deadline_s", "has_ended", "is_true", "number", "order", "peer")
 
-    def __init__(self, call: Call, attempt: int, peer: str, number: int, deadline_s: float) -> None:
+    def __init__(self, call: Call, attempt: int, peer: str, number: int, deadline_s: float, order: int) -> None:
         self.call = call
+        self.order = order
+        self.has_ended = False
+        """True if it was withdrawn, since its connection is lost."""
         self.attempt = attempt
         self.peer = peer
         self.number = number
@@ -271,24 +261,16 @@ class Node:
         self._announcing = False
         self._told: dict[str, dict[int, int]] = {}
         self._served: dict[int, int] = {}
-        self._saying = False
         self._resting: frozenset[str] = frozenset()
         self._resting_number = 0
         self._paused = 0
         self._backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self.leaving = False
         self.gone = False
-        self.routing = model.routing_type(name, SHARDS, settings=model.settings, randomness=model)
-        self.handoffs = Handoffs(name, SHARDS, settings=model.settings, quiet=self._quiet)
-        self.epochs: dict[int, int] = {}
-        self.unbroken: dict[int, int] = {}
-        self.last_epoch: dict[int, int] = {}
-        self.wanted: set[int] = set()
-        self.doubted: set[int] = set()
-        """Owned shards whose own epoch is being raised: calls wait."""
-        self.draining: set[int] = set()
-        self.buffers: dict[int, list[Item]] = {}
-        """By shard: what came while its entities took no calls."""
+        self.shards = [Shard(number, lambda: True, self._acquire_soon) for number in range(SHARDS)]
+        self.routing = model.routing_type(self.shards, settings=model.settings, randomness=model)
+        self.handoffs = Handoffs(self.shards, settings=model.settings, quiet=lambda shard: self._quiet(shard.number))
+        self.releasing = False
         self.entities: dict[int, Entity] = {}
         self._written_s = 0.0
         self.orders = 0
@@ -339,97 +321,77 @@ class Node:
             self.soon(what, *args)
 
     def _carry_out(self) -> None:
-        for _ in range(1_000):
-            owning, sending = self.handoffs.poll(), self.routing.poll()
-            if not owning and not sending:
-                break
-            for own in owning:
-                self._own(own)
-            for effect in sending:
-                self._route(effect)
-        else:
-            raise AssertionError(f"{self.name} never comes to an end")
-        self.most = max(self.most, self.routing.count)
-        for core in ("routing", "handoffs", "membership"):
-            wake_s = None if core == "membership" and self._announcing else getattr(self, core).wake_s
-            if wake_s is not None and not self.model.now < self._waker.get(core, 0.0) <= wake_s:
+        self._route()
+        self._hand_off()
+        served = {each.number: each.served_tenure for each in self.shards if each.served_tenure is not None}
+        if served != self._served:
+            self._served = served
+            self.membership.serves(served)
+            for peer in sorted(self._connected):
+                self.model.send(self.name, peer, ShardsOwned(served))
+        self.most = max(self.most, self.routing.waiting + self.routing.out)
+        now = self.model.now
+        for core, wake_s in (
+            ("routing", now + TICK_S if self.routing.waiting else None),
+            ("handoffs", now + 0.005 if self.handoffs.moving else None),
+            ("membership", None if self._announcing else self.membership.wake_s),
+        ):
+            if wake_s is not None and not now < self._waker.get(core, 0.0) <= wake_s:
                 self._waker[core] = wake_s
-                self.model.at(max(wake_s, self.model.now + 1e-4), self.soon, self._tick, core)
+                self.model.at(max(wake_s, now + 1e-4), self.soon, self._tick, core)
 
     def _tick(self, core: str) -> None:
         if core == "membership":
             self._announce()
-        else:
-            getattr(self, core).tick(self.model.now)
+        elif core == "routing":
+            self.routing.tick(self.model.now)
+            if self.routing.waiting:
+                self.membership.look(self.model.now)
 
-    def _route(self, effect: Any) -> None:
-        now, model = self.model.now, self.model
-        match effect:
-            case SendCall():
-                call = effect.call
-                call.sendings += 1
-                if not call.query:
-                    call.state = "out"
-                model.messages["call"] += 1
-                remaining_s = call.deadline_s - now - 0.02
-                wire = Wire(effect.number, effect.tenure, call, call.attempt, max(0.0, remaining_s))
-                model.send(self.name, effect.node, wire)
-            case Deliver():
-                call = effect.call
-                self._take(Item(call, call.attempt, "", 0, call.deadline_s))
-            case ReadOwners():
-                self.membership.look(now)
-            case _:
-                model.end(effect.call, "overloaded" if effect.call.attempt == 1 else "unknown")
+    def _route(self) -> None:
+        effect: Any
+        for effect in self.routing.poll():
+            call = effect.call
+            if isinstance(effect, Shed):
+                self._end(self._item(call), "overloaded" if call.attempt == 1 else "unknown")
+            elif effect.node is None:
+                self._take(self._item(call))
+            else:
+                self._send(call, effect)
 
-    def _own(self, effect: Any) -> None:
-        match effect:
-            case Acquire():
-                self.wanted.add(effect.shard)
-                self._acquire_soon()
-            case StopAcquiring():
-                self.wanted.discard(effect.shard)
-            case AskNow():
-                self._acquire_soon()
-            case Serve():
-                self._serve(effect.shard, effect.tenure)
-                self.routing.acquired(effect.shard, effect.tenure)
-            case Drain():
-                self.draining.add(effect.shard)
-                self._serve(effect.shard, None)
-            case Evict():
-                self._serve(effect.shard, None)
-                self.routing.released(effect.shard)
-                self._evict(effect.shard)
-            case Release():
-                epoch = self.epochs[effect.shard]
-                self._forget(effect.shard)
-                self.model.after(self.model.store.latency_s(), self._release, effect.shard, epoch)
-            case Offer():
-                self.model.send(self.name, effect.to, ShardReleased(effect.shard))
+    def _item(self, call: Call | Item) -> Item:
+        return call if isinstance(call, Item) else Item(call, call.attempt, "", 0, call.deadline_s, call.order)
 
-    def _serve(self, shard: int, tenure: int | None) -> None:
-        """The others are told at the end of this turn."""
-        if tenure is None:
-            self._served.pop(shard, None)
-        else:
-            self._served[shard] = tenure
-        if not self._saying:
-            self._saying = True
-            self.model.at(self.model.now, self.soon, self._say_served)
+    def _send(self, call: Call, dispatch: Dispatch) -> None:
+        assert dispatch.node is not None
+        call.sendings += 1
+        if not call.query:
+            call.state = "out"
+        self.model.messages["call"] += 1
+        remaining_s = max(0.0, call.deadline_s - self.model.now - 0.02)
+        self.model.send(
+            self.name, dispatch.node, Wire(dispatch.number, dispatch.tenure, call, call.attempt, remaining_s)
+        )
 
-    def _say_served(self) -> None:
-        self._saying = False
-        self.membership.serves(dict(self._served))
-        for peer in sorted(self._connected):
-            self.model.send(self.name, peer, ShardsOwned(dict(self._served)))
+    def _hand_off(self) -> None:
+        if not self.releasing and (drained := self.handoffs.look(self.model.now)):
+            self.releasing = True
+            epochs = {shard.number: shard.epoch for shard in drained}
+            for shard in drained:
+                self._lose(shard)
+            self.model.after(self.model.store.latency_s(), self._release, epochs)
 
-    def _release(self, shard: int, epoch: int) -> None:
-        now(self.model.store.inner.release({shard: epoch}, owner=self.owner))
-        self.model.after(self.model.store.latency_s() / 2, self.soon, self._released, shard)
+    def _release(self, epochs: dict[int, int]) -> None:
+        now(self.model.store.inner.release(epochs, owner=self.owner))
+        self.model.after(self.model.store.latency_s() / 2, self.soon, self._released, epochs)
 
-    def _released(self, shard: int) -> None:
-        self.handoffs.released(self.model.now, shard)
+    def _released(self, epochs: dict[int, int]) -> None:
+        self.releasing = False
+        shards = [self.shards[number] for number in epochs]
+        self.handoffs.released(self.model.now, shards)
+        for shard in shards:
+            if shard.belongs_to is not None:
+                self.model.send(self.name, shard.belongs_to, ShardReleased(shard.number))
 
     # ---------------------------------------------------------------------------------------------------------- calls
 
@@ -437,11 +399,16 @@ class Node:
         self.orders += 1
         call.order = self.orders
         self.model.at(call.deadline_s, self._expire, call)
-        # As a region does it: what need not wait goes straight to its entity.
-        if call.shard in self._served and call.entity not in self.routing.pipelines:
-            self._take(Item(call, 1, "", 0, call.deadline_s))
+        self._submit(call, call.entity)
+
+    def _submit(self, call: Any, entity: int) -> None:
+        # As a region does it: what finds its entity in memory goes straight to it.
+        shard = self.shards[entity % SHARDS]
+        if shard.direct and entity in self.entities:
+            self._take(self._item(call))
         else:
-            self.routing.submit(self.model.now, call, call.shard)
+            self.routing.submit(shard, call)
+            self._route()
 
     def _expire(self, call: Call) -> None:
         surely_not = call.query or (call.state == "queued" and call.attempt == 1)
@@ -452,8 +419,10 @@ class Node:
         match message:
             case Wire():
                 call = message.call
-                if self.model.accepts(self.handoffs, call.shard, message.tenure):
-                    self._take(Item(call, message.attempt, source, message.number, now + message.remaining_s))
+                if self.model.accepts(self.shards[call.shard], message.tenure):
+                    self.orders += 1
+                    item = Item(call, message.attempt, source, message.number, now + message.remaining_s, self.orders)
+                    self._submit(item, call.entity)
                 else:
                     self._return(source, message.number)
             case RemoteReply():
@@ -462,23 +431,18 @@ class Node:
                 if ended is not None:
                     self.model.end(ended, "unknown" if outcome == "unavailable" and ended.attempt > 1 else outcome)
             case RemoteReturn():
-                self.routing.returned(now, source, message.numbers, message.acted)
+                self.routing.returned(source, message.numbers, message.acted)
             case ShardsOwned():
-                self._take_told(source, message.shards)
+                self.routing.told(source, message.shards)
             case ShardReleased():
-                self.handoffs.offered(message.shard)
-            case ReadOwners():
+                self._acquire_soon()
+            case Look():
                 self.membership.look(now)
             case _:
                 raise AssertionError(message)
 
     def _return(self, peer: str, number: int, *, acted: bool = False) -> None:
         self.model.send(self.name, peer, RemoteReturn((number,), (number,) if acted else ()))
-
-    def _take_told(self, source: str, shards: dict[int, int]) -> None:
-        self.routing.told(source, shards.items())
-        for shard, tenure in shards.items():
-            self.handoffs.told(self.model.now, shard, tenure)
 
     def connected(self, peer: str) -> None:
         self._connected.add(peer)
@@ -493,9 +457,9 @@ class Node:
         for entity in self.entities.values():
             if entity.waiting is not None:
                 entity.waiting = deque(item for item in entity.waiting if item.peer != peer)
-        for shard, items in self.buffers.items():
-            self.buffers[shard] = [item for item in items if item.peer != peer]
-        self.routing.disconnected(self.model.now, peer)
+        for item in (each for shard in self.shards for each in shard.waiting if isinstance(each, Item)):
+            item.has_ended |= item.peer == peer
+        self.routing.disconnected(peer)
         self._connected.discard(peer)
         self.membership.lost(self.model.now, peer)
         self._changed()
@@ -509,10 +473,7 @@ class Node:
         return not any(entity.gate or entity.left for entity in self._entities(shard))
 
     def _take(self, item: Item) -> None:
-        shard = item.call.shard
-        if shard not in self.epochs or shard in self.doubted or shard in self.draining:
-            self.buffers.setdefault(shard, []).append(item)
-            return
+        assert self.shards[item.call.shard].direct
         entity = self.entities.get(item.call.entity)
         if entity is None:
             entity = self.entities[item.call.entity] = Entity(item.call.entity, deque(), [])
@@ -592,7 +553,7 @@ class Node:
 
     def _decide(self, entity: Entity, item: Item) -> None:
         """Appends arrive in their order, and what one process sends is one stream of commits."""
-        model, epoch, expected = self.model, self.epochs[item.call.shard], entity.sequence
+        model, epoch, expected = self.model, self.shards[item.call.shard].epoch, entity.sequence
         entity.gate.append(item)
         entity.sequence += 1
         if not item.peer:
@@ -616,12 +577,12 @@ class Node:
         entity.ended = True
         successor = Entity(entity.number, entity.waiting or deque(), list(entity.gate))
         self.entities[entity.number] = successor
-        shard = item.call.shard
-        if self.epochs[shard] > epoch and shard not in self.doubted:
+        shard = self.shards[item.call.shard]
+        shard.raise_epoch(epoch)
+        if shard.ready:
             self._ask_store(self._opened, successor)
         else:
             successor.doubts = True
-            self.doubt(shard)
 
     def _let_out(self, entity: Entity) -> None:
         gate = entity.gate
@@ -637,25 +598,27 @@ class Node:
         else:
             self.model.end(item.call, "unknown" if outcome == "unavailable" and item.attempt > 1 else outcome)
 
-    def _evict(self, shard: int) -> None:
+    def _evict(self, shard: Shard) -> None:
         """Whatever has no answer is routed anew; what was handled may be stored."""
         back: list[tuple[Item, bool]] = []
-        for entity in self._entities(shard):
+        for entity in self._entities(shard.number):
             entity.ended = True
             del self.entities[entity.number]
             back += [(item, True) for item in (*entity.left, *entity.gate)]
             back += [(item, False) for item in entity.waiting or ()]
-        back += [(item, False) for item in self.buffers.pop(shard, ())]
-        for item, acted in back:
+        waiting: Any = self.routing.take_waiting(shard)
+        back += [(self._item(call), False) for call in waiting]
+        for item, acted in sorted(back, key=lambda each: each[0].order):
             if item.peer:
                 self._return(item.peer, item.number, acted=acted and not item.call.query)
             elif item.call.queue_again(executed_perhaps=acted):
-                self.routing.submit(self.model.now, item.call, shard)
+                self.routing.submit(shard, item.call)  # type: ignore[arg-type]
+        self._route()
 
     # --------------------------------------------------------------------------------------------------------- leases
 
     def _acquire_soon(self) -> None:
-        if not self._acquiring:
+        if not self._acquiring and any(shard.wanted for shard in self.shards):
             self._acquiring = True
             self.model.after(self.model.store.latency_s(), self._acquire)
 
@@ -663,58 +626,43 @@ class Node:
         if self.gone:
             return
         store, owner = self.model.store, self.owner
-        answers = now(store.inner.acquire(sorted(self.wanted | self.doubted), owner=owner)) if owner else []
+        wanted = [shard.number for shard in self.shards if shard.wanted]
+        answers = now(store.inner.acquire(wanted, owner=owner)) if owner else []
         self.model.after(store.latency_s() / 2, self.soon, self._acquired, owner, answers)
 
     def _acquired(self, owner: str, answers: list[Acquired | Held]) -> None:
         self._acquiring = False
         # What was given was given to a life that has ended, where the owner is another one by now.
         for answer in answers if owner == self.owner else ():
-            if isinstance(answer, Acquired):
-                self._got(answer.shard, answer.epoch)
-            elif answer.shard in self.doubted:
-                self._lose(answer.shard)
-        if self.wanted | self.doubted:
-            self.model.after(0.25, self.soon, self._acquire_soon)
+            shard = self.shards[answer.shard]
+            if isinstance(answer, Held):
+                if shard.epoch:
+                    self._lose(shard)
+            elif shard.wanted:
+                self._got(shard, answer.epoch)
+            else:
+                now(self.model.store.inner.release({shard.number: answer.epoch}, owner=self.owner))
+        self.model.after(0.25, self.soon, self._acquire_soon)
 
-    def _got(self, shard: int, epoch: int) -> None:
-        if shard not in self.wanted and shard not in self.doubted:
-            if shard not in self.epochs:
-                now(self.model.store.inner.release({shard: epoch}, owner=self.owner))
-            return
-        broken = shard not in self.last_epoch or epoch != self.last_epoch[shard] + 1
-        if broken:
-            self.unbroken[shard] = epoch
-        self.last_epoch[shard] = self.epochs[shard] = epoch
-        if shard in self.doubted and broken:
+    def _got(self, shard: Shard, epoch: int) -> None:
+        if not shard.acquired(epoch):
             self._evict(shard)
-        self.doubted.discard(shard)
-        self.wanted.discard(shard)
-        for entity in self._entities(shard):
+        for entity in self._entities(shard.number):
             if entity.doubts:
                 entity.doubts = False
                 self._ask_store(self._opened, entity)
-        if shard not in self.draining:
-            for item in self.buffers.pop(shard, ()):
-                self._take(item)
-        self.handoffs.acquired(self.model.now, shard, self.unbroken[shard])
+        self.routing.go_on(shard)
+        self._route()
 
-    def doubt(self, shard: int) -> None:
+    def doubt(self, number: int) -> None:
         """The own epoch is to be raised: something of an append is not known."""
-        if shard in self.epochs and shard not in self.doubted:
-            self.doubted.add(shard)
-            self._acquire_soon()
+        self.shards[number].raise_epoch(self.shards[number].epoch)
 
-    def _forget(self, shard: int) -> None:
+    def _lose(self, shard: Shard) -> None:
         """It is given up, or lost: nothing in memory counts, even if it is had again."""
-        del self.epochs[shard]
-        del self.last_epoch[shard]
-        self.doubted.discard(shard)
-        self.draining.discard(shard)
-
-    def _lose(self, shard: int) -> None:
-        self._forget(shard)
-        self.handoffs.lost(self.model.now, shard)
+        shard.lost()
+        self._evict(shard)
+        self._acquire_soon()
 
     # -------------------------------------------------------------------------------------------------------- members
 
@@ -737,12 +685,12 @@ class Node:
         core.answered(self.model.now, present)
         if core.over is not None:
             self._begin_anew(said.member)
-        elif self.wanted | self.doubted:
+        else:
             self._acquire_soon()
         self._changed()
         if said.is_news:
             for peer in sorted(self._connected):
-                self.model.send(self.name, peer, ReadOwners())
+                self.model.send(self.name, peer, Look())
         for member in self.membership.members:
             if member.address != self.name:
                 self.model.connect(self.name, member.address)
@@ -754,19 +702,24 @@ class Node:
         self.membership = self._born()
         if self.leaving:
             self.membership.leave(self.model.now)
-        for shard in sorted(self.epochs):
-            self._lose(shard)
+        for shard in self.shards:
+            if shard.epoch:
+                self._lose(shard)
 
     def _changed(self) -> None:
-        """As ``ClusterSharding`` has it."""
+        """As ``Router`` and ``Leases`` have it."""
         members, owned = self.membership.members, self.membership.owned
-        self.routing.members(self.model.now, {member.address for member in members}, has_owners=True)
+        self.routing.members({member.address for member in members}, has_owners=True)
         for address, shards in owned.items():
             if self._told.get(address) != shards:
-                self._take_told(address, shards)
+                self.routing.told(address, shards)
         self._told = owned
         up = {member.address for member in members if member.status is Status.UP} - self._resting
-        self.handoffs.placed(self.model.now, place(SHARDS, up))
+        for shard, owner in zip(self.shards, place(SHARDS, up) if up else (), strict=False):
+            was_wanted = shard.wanted
+            shard.belongs_here, shard.belongs_to = owner == self.name, None if owner == self.name else owner
+            if shard.wanted and not was_wanted:
+                self._acquire_soon()
 
     def rest(self, number: int, names: frozenset[str]) -> None:
         """These nodes are to own nothing, as this one sees it. What is older than it knows of is no news."""
@@ -848,12 +801,8 @@ class Model:
     def send(self, source: str, target: str, message: Any) -> None:
         self.connect(source, target).send(source, target, message)
 
-    def accepts(self, handoffs: Handoffs, shard: int, tenure: int) -> bool:
-        return (
-            handoffs.accepts(shard, tenure)
-            if self._tenures
-            else handoffs.phases().get(shard, ShardPhase.ELSEWHERE) is ShardPhase.OWNED
-        )
+    def accepts(self, shard: Shard, tenure: int) -> bool:
+        return shard.served_tenure == tenure if self._tenures else shard.served_tenure is not None
 
     # --------------------------------------------------------------------------------------------------------- checks
 
@@ -910,7 +859,8 @@ class Model:
         if node.gone:
             return
         mine = [call for call in self.calls if call.node is node and call.ended_s is None]
-        if not node.leaving or node.handoffs.owned or mine or not all(map(node._quiet, range(SHARDS))):
+        owns = node.releasing or any(shard.epoch for shard in node.shards)
+        if not node.leaving or owns or mine or not all(map(node._quiet, range(SHARDS))):
             self.after(0.1, self._try_to_go, node)
             return
         now(self.store.inner.depart(str(node.membership.myself.node)))

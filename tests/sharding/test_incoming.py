@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,7 +18,6 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from tests.persistence.actors import Account
-from tests.sharding.calls import begun
 
 SHARDS = 4
 HANDLERS = entity_type_of(Account).handlers
@@ -30,19 +31,23 @@ class _Region:
 
     is_stopping = False
 
-    def __init__(self) -> None:
+    def __init__(self, *, admitting: bool) -> None:
         self.entered: list[Call[Any]] = []
         self.here: dict[PersistenceId, Any] = {}
         self.memory = self
+        self.shards = [SimpleNamespace(number=number, served_tenure=admitting or None) for number in range(SHARDS)]
 
     def handler(self, entity_type: str, name: str) -> Handler:
         return HANDLERS[name]
 
-    def arrived(self, pid: PersistenceId, handler: Handler, args: tuple[Any, ...], message: RemoteCall) -> Call[Any]:
-        return begun(asyncio.get_running_loop(), pid, handler, args, deadline=1.0)
+    def shard_of(self, stream: str) -> SimpleNamespace:
+        return self.shards[shard_of(stream, SHARDS)]
 
-    def enter(self, call: Call[Any]) -> None:
+    def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
+        call.progress, call.begun_s, call.bucket = "queued", 0.0, {}
+        call.future = asyncio.get_running_loop().create_future()
         self.entered.append(call)
+        return call.future
 
 
 class _Wire:
@@ -55,15 +60,13 @@ class _Wire:
         """How full the line is, in times of its bounds."""
         self.reply_max_bytes = 100_000
         self.sent: list[msgspec.Struct] = []
-        self.region = _Region()
+        self.region = _Region(admitting=admitting)
         region: Any = self.region
         remoting: Any = self
-        self.incoming = Incoming(
-            region,
-            shards=SHARDS,
-            accepts=lambda shard, tenure: admitting,
-            remoting=remoting,
-        )
+        Incoming(region, remoting)
+
+    def register(self, message_type: type[RemoteCall], receive: Callable[[Any, RemoteCall], None]) -> None:
+        self.call = partial(receive, SimpleNamespace(address="x"))
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0) -> bool:
         if isinstance(message, RemoteReply) and len(message.reply) > self.reply_max_bytes:
@@ -93,7 +96,7 @@ async def test_a_large_reply_waits_for_room_if_a_command_was_executed_for_it_and
 ) -> None:
     wire = _Wire()
     arguments = HANDLERS[handler].signature.encode(("n",) if handler == "note" else ())
-    wire.incoming.call("x", msgspec.structs.replace(CALL, handler=handler, arguments=arguments))
+    wire.call(msgspec.structs.replace(CALL, handler=handler, arguments=arguments))
     wire.filled = filled
     wire.region.entered[0].reply(["x" * 2_000])
     await asyncio.sleep(0)
@@ -103,7 +106,7 @@ async def test_a_large_reply_waits_for_room_if_a_command_was_executed_for_it_and
 
 async def test_a_small_reply_is_sent_however_much_waits_already() -> None:
     wire = _Wire()
-    wire.incoming.call("x", CALL)
+    wire.call(CALL)
     wire.filled = 1_000_000.0
     wire.region.entered[0].reply(1)
     await asyncio.sleep(0)
@@ -114,9 +117,9 @@ async def test_a_call_for_a_shard_that_is_not_its_entitys_is_refused_whether_it_
     wrong = msgspec.structs.replace(CALL, shard=(SHARD + 1) % SHARDS)
     wire = _Wire()
     for _ in range(2):
-        wire.incoming.call("x", wrong)
-        wire.incoming.call("x", CALL)
-        wire.region.here[PID] = SimpleNamespace(shard=SimpleNamespace(shard=SHARD))
+        wire.call(wrong)
+        wire.call(CALL)
+        wire.region.here[PID] = SimpleNamespace(shard=SimpleNamespace(number=SHARD))
     assert len(wire.region.entered) == 2
     replies = wire.replies()
     assert [reply.failure is not None and reply.failure.kind for reply in replies] == ["unavailable"] * 2
@@ -126,7 +129,7 @@ async def test_a_call_for_a_shard_that_is_not_its_entitys_is_refused_whether_it_
 async def test_a_return_is_sent_however_much_waits_already() -> None:
     wire = _Wire(admitting=False)
     wire.filled = 1_000_000.0
-    wire.incoming.call("x", CALL)
+    wire.call(CALL)
     await asyncio.sleep(0)
     assert [type(message) for message in wire.sent] == [RemoteReturn]
 
@@ -134,7 +137,7 @@ async def test_a_return_is_sent_however_much_waits_already() -> None:
 async def test_a_reply_that_is_too_large_to_travel_is_an_unknown_outcome_and_says_so() -> None:
     wire = _Wire()
     wire.reply_max_bytes = 0
-    wire.incoming.call("x", CALL)
+    wire.call(CALL)
     wire.region.entered[0].reply(1)
     await asyncio.sleep(0)
     (reply,) = wire.sent

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,11 +12,8 @@ from actorkit.sharding.shard import Shard
 class Lease(Shard):
     """A shard of a node that is a member for as long as the test wants it."""
 
-    __slots__ = ("is_member",)
-
     def __init__(self) -> None:
-        nobody: Any = None
-        super().__init__(0, nobody, lambda: self.is_member)
+        super().__init__(0, lambda: self.is_member, lambda: None)
         self.is_member = True
 
 
@@ -48,8 +43,17 @@ def test_memory_counts_from_the_first_epoch_since_which_nobody_else_can_have_had
     since: list[int] = []
     for epoch in (5, 6, 7, 9, 10, 13):
         lease.acquired(epoch)
-        since.append(lease.unbroken_since)
+        since.append(lease.tenure)
     assert since == [5, 5, 5, 9, 9, 13]
+
+
+def test_a_newer_owner_is_not_forgotten_because_the_answer_of_the_store_came_late() -> None:
+    lease = Lease()
+    lease.owner, lease.owner_tenure = "x", 4
+    lease.acquired(3)
+    assert (lease.owner, lease.owner_tenure) == ("x", 4)
+    lease.acquired(5)
+    assert (lease.owner, lease.owner_tenure) == (None, 5)
 
 
 def test_what_was_given_up_counts_as_if_others_had_had_it() -> None:
@@ -59,7 +63,7 @@ def test_what_was_given_up_counts_as_if_others_had_had_it() -> None:
     assert lease.acquired(4)
     lease.lost()
     assert not lease.acquired(5)
-    assert lease.unbroken_since == 5
+    assert lease.tenure == 5
     assert lease.acquired(6)
 
 

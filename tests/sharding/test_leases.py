@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
+from actorkit.cluster.member import Member
 from actorkit.errors import JournalUnavailable
+from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, Fenced, NewEvent
 from actorkit.sharding.leases import Leases
+from actorkit.sharding.messages import ShardReleased, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from tests.persistence.actors import Account
@@ -25,6 +29,8 @@ SHARDS = 8
 
 class SlowStore:
     """Carries each request out after its delay, whether or not anybody still waits for the answer."""
+
+    shards = SHARDS
 
     def __init__(self) -> None:
         self.inner: Any = MemoryJournal()
@@ -59,23 +65,35 @@ class SlowStore:
 
 
 class Process:
-    """The leases of one process, which is a member as the test has it, and what they have told its region."""
+    """The leases of one process, which is a member as the test has it, and what they have told its region and others.
+
+    It plays its cluster and its remoting, too.
+    """
+
+    address = "here"
 
     def __init__(self) -> None:
         self.store = SlowStore()
         self.owner = "this one"
         self.is_member = True
+        self.up: list[Member] = []
+        self.peers = [SimpleNamespace(address="there")]
         self.looks = 0
         self.lost: list[int] = []
+        self.busy: set[int] = set()
+        self.sent: list[tuple[str, Any]] = []
+        self.served: dict[int, int] = {}
+        this: Any = self
         self.leases = Leases(
             self.store,  # type: ignore[arg-type]
-            membership=self,
+            this,
+            this,
             settings=SETTINGS,
             acquired=lambda shard, unbroken, head: None,
-            lost=self._lost,
+            lost=lambda shard: self.lost.append(shard.number),
+            quiet=lambda shard: shard.number not in self.busy,
             fatal=lambda error: None,
         )
-        self.when_lost = self.leases.want
 
     def valid(self) -> bool:
         return self.is_member
@@ -83,22 +101,45 @@ class Process:
     def look(self) -> None:
         self.looks += 1
 
-    def _lost(self, shard: Shard) -> None:
-        self.lost.append(shard.shard)
-        self.when_lost(shard)
+    def subscribe(self, changed: Callable[[], None]) -> None:
+        self._changed = changed
+
+    def serves(self, tenures: dict[int, int]) -> None:
+        self.served = tenures
+
+    def register(self, message_type: type[ShardReleased], receive: Callable[[Any, ShardReleased], None]) -> None:
+        self.receive = receive
+
+    def send(self, address: str, message: Any) -> None:
+        self.sent.append((address, message))
+
+    def are_up(self, *addresses: str) -> None:
+        self.up = [Member(NodeId(address, "1"), address) for address in addresses]
+        self._changed()
 
     async def join(self, member: str) -> None:
         await self.store.inner.announce(member, b"", joins=True)
 
     def want(self, number: int = 1) -> Shard:
-        shard = Shard(number, self.leases, self.valid)
-        self.leases.want(shard)
+        shard = self.leases.shards[number]
+        shard.belongs_here, shard.belongs_to = True, None
+        self.leases._may_acquire.set()
         return shard
+
+    def give_away(self, *shards: Shard) -> None:
+        for shard in shards:
+            shard.belongs_here, shard.belongs_to = False, "there"
+        self.leases._placed.set()
 
     async def own(self, *numbers: int) -> list[Shard]:
         shards = [self.want(number) for number in numbers]
         await eventually(lambda: all(shard.ready for shard in shards))
         return shards
+
+    def wait_for(self, shard: Shard, told: list[bool]) -> None:
+        """Notes, when the wait for the lease has ended, if what is in memory now still counts."""
+        tenure = shard.tenure
+        shard.wait_for_lease(lambda: told.append(shard.lease_is_valid() and shard.tenure == tenure))
 
     async def epoch(self, number: int = 1) -> int:
         [status] = await self.store.inner.status([number])
@@ -109,9 +150,9 @@ class Process:
 
     async def append(self, shard: Shard, epoch: int) -> Any:
         event = NewEvent("happened", 1, b"\x80")
-        [status] = await self.store.inner.status([shard.shard])
+        [status] = await self.store.inner.status([shard.number])
         stream = f"x/{status.head}"
-        [result] = await self.store.inner.append([Append(shard.shard, epoch, stream, 0, (event,), 0, b"", None, None)])
+        [result] = await self.store.inner.append([Append(shard.number, epoch, stream, 0, (event,), 0, b"", None, None)])
         return result
 
 
@@ -120,8 +161,10 @@ async def process() -> AsyncIterator[Process]:
     process = Process()
     await process.store.inner.open(SHARDS)
     await process.join(process.owner)
-    process.leases.start()
+    tasks = [asyncio.create_task(each) for each in (process.leases.keep_acquiring(), process.leases.keep_handing_off())]
     yield process
+    for task in tasks:
+        assert task.cancel(), "it has crashed"
     await process.leases.stop()
 
 
@@ -151,9 +194,10 @@ async def test_an_acquisition_that_is_carried_out_after_a_later_one_only_costs_a
     await asyncio.sleep(10)
     assert await process.epoch() == 2
     assert isinstance(await process.append(shard, 1), Fenced)
-    assert await shard.settle_doubt(1)
+    shard.raise_epoch(1)
+    await eventually(lambda: shard.ready)
     assert shard.epoch == 3
-    assert shard.unbroken_since == 3, "memory from before does not count"
+    assert shard.tenure == 3, "memory from before does not count"
     assert isinstance(await process.append(shard, 3), Appended)
 
 
@@ -189,12 +233,10 @@ async def test_whoever_has_the_shards_is_named_once_and_then_rarely(process: Pro
         assert line["log_level"] == "info"
         assert line["owners"] == ["another one"]
         assert line["shards"] == SHARDS
-        assert process.leases.held_by == dict.fromkeys(range(SHARDS), "another one")
         await asyncio.sleep(100)
         assert len([line for line in lines if line["event"] == "leases.waiting"]) == 3
     await process.store.inner.depart("another one")
-    await eventually(lambda: not process.leases._wanted)
-    assert process.leases.held_by == {}
+    await eventually(lambda: not process.leases.waits_for_shards)
 
 
 async def test_a_node_that_is_no_member_yet_acquires_nothing_until_it_is_one(process: Process) -> None:
@@ -219,6 +261,39 @@ async def test_what_was_acquired_for_a_life_that_has_ended_is_acquired_again_for
     await eventually(lambda: shard.ready)
     assert shard.epoch == await process.epoch() == 2
     assert await process.owners(1) == {"its next life"}
+
+
+async def test_what_was_acquired_is_not_taken_any_further_once_its_life_has_ended(process: Process) -> None:
+    """Between the shards of one answer other work runs, which may find the node excluded."""
+
+    def is_excluded(shard: Shard, unbroken: bool, head: int) -> None:
+        process.owner = ""
+
+    process.leases._acquired = is_excluded
+    process.are_up("here")
+    await turns()
+    assert [shard.number for shard in process.leases.shards if shard.epoch] == [0]
+
+
+async def test_a_shard_that_belongs_elsewhere_by_the_time_it_is_acquired_is_given_up(process: Process) -> None:
+    process.store.delays.append((0.0, 1.0))
+    shard = process.want()
+    await turns()
+    process.give_away(shard)
+    await asyncio.sleep(2)
+    assert not shard.epoch
+    assert await process.owners(1) == {""}
+
+
+async def test_a_shard_that_was_given_up_for_this_node_is_asked_for_at_once(process: Process) -> None:
+    await process.join("another one")
+    await process.store.inner.acquire([1], owner="another one")
+    shard = process.want()
+    await turns()
+    await process.store.inner.release({1: 1}, owner="another one")
+    process.receive(None, ShardReleased(1))
+    await turns()
+    assert shard.ready
 
 
 async def test_calls_end_in_time_and_are_served_again_although_acquiring_hangs(nodes: Nodes) -> None:
@@ -246,7 +321,7 @@ async def test_what_rests_on_memory_waits_until_the_node_is_known_to_be_a_member
     [shard] = await process.own(1)
     process.is_member = False
     told: list[bool] = []
-    shard.confirm(shard.epoch, told.append)
+    process.wait_for(shard, told)
     assert process.looks == 1, "which is found out at once"
     process.leases.confirmed()
     assert told == [], "the answer of the store came too late"
@@ -258,35 +333,40 @@ async def test_what_rests_on_memory_waits_until_the_node_is_known_to_be_a_member
 async def test_nothing_in_memory_counts_once_the_node_was_excluded(process: Process) -> None:
     shards = await process.own(1, 2)
     told: list[bool] = []
+    evicted: list[list[int]] = []
     for shard in shards:
-        shard.confirm(shard.epoch, told.append)
+        process.wait_for(shard, told)
+        shard.wait_for_lease(lambda: evicted.append(list(process.lost)))
     process.leases.excluded()
     assert told == [False, False]
-    assert process.lost == [1, 2]
+    assert evicted == [[1, 2]] * 2, "their entities have ended before they hear of it"
     await eventually(lambda: all(shard.ready for shard in shards))
-    assert [shard.unbroken_since for shard in shards] == [2, 2]
+    assert [shard.tenure for shard in shards] == [2, 2]
 
 
-async def test_who_is_told_of_a_loss_may_want_other_shards_no_more(process: Process) -> None:
+async def test_a_shard_that_is_lost_while_its_epoch_is_to_be_raised_is_wanted_only_where_it_belongs(
+    process: Process,
+) -> None:
     shards = await process.own(1, 2)
     for shard in shards:
-        # Its epoch is to be raised.
-        process.leases.want(shard)
-    process.when_lost = process.leases.unwant
+        shard.raise_epoch(shard.epoch)
+    process.give_away(shards[0])
     process.leases.excluded()
     assert process.lost == [1, 2]
+    await turns()
+    assert [shard.ready for shard in shards] == [False, True]
 
 
 async def test_one_that_fails_when_told_keeps_nobody_else_from_being_told(process: Process) -> None:
     [shard, other] = await process.own(1, 2)
     told: list[bool] = []
 
-    def fail(still_counts: bool) -> None:
+    def fail() -> None:
         raise ZeroDivisionError
 
-    shard.confirm(shard.epoch, fail)
-    shard.confirm(shard.epoch, told.append)
-    other.confirm(other.epoch, told.append)
+    shard.wait_for_lease(fail)
+    process.wait_for(shard, told)
+    process.wait_for(other, told)
     process.leases.confirmed()
     assert told == [True, True]
 
@@ -295,28 +375,48 @@ async def test_raising_ones_own_epoch_confirms_memory_of_the_epoch_before(proces
     [shard] = await process.own(1)
     before = shard.epoch
     told: list[bool] = []
-    shard.confirm(before, told.append)
-    assert await shard.settle_doubt(before)
+    shard.raise_epoch(before)
+    process.wait_for(shard, told)
     await turns()
     assert shard.epoch == before + 1
     assert told == [True]
-
-
-async def test_a_later_epoch_does_not_confirm_memory_of_one_before_which_others_may_have_written(
-    process: Process,
-) -> None:
-    [shard] = await process.own(1)
-    before = shard.epoch
-    process.leases.excluded()
-    await eventually(lambda: shard.ready)
-    told: list[bool] = []
-    shard.confirm(before, told.append)
-    shard.confirm(shard.epoch, told.append)
-    process.leases.confirmed()
-    assert told == [False, True]
+    shard.raise_epoch(before)
+    assert shard.ready, "once is enough for all appends of that epoch"
 
 
 # ----------------------------------------------------------------------------------------------------------- giving up
+
+
+async def test_the_others_hear_what_is_served_and_the_next_owner_that_a_shard_is_free(process: Process) -> None:
+    [shard] = await process.own(1)
+    assert (process.sent, process.served) == ([("there", ShardsOwned({1: 1}))], {1: 1})
+    process.sent.clear()
+    process.busy.add(1)
+    process.give_away(shard)
+    await asyncio.sleep(0.1)
+    assert (process.sent, process.served, process.lost) == ([], {}, [])
+    assert await process.owners(1) == {process.owner}
+    process.busy.clear()
+    await asyncio.sleep(0.01)
+    assert (process.sent, process.lost) == ([("there", ShardReleased(1))], [1])
+    assert await process.owners(1) == {""}
+
+
+async def test_a_shard_that_nobody_else_can_own_stays(process: Process) -> None:
+    process.are_up("here")
+    await process.leases.served()
+    process.are_up()
+    await process.leases.handed_over()
+    assert (len(process.served), process.lost) == (SHARDS, [])
+
+
+async def test_a_node_has_handed_over_only_when_the_store_knows_it(process: Process) -> None:
+    process.are_up("here")
+    await process.leases.served()
+    process.store.delays.append((1.0, 0.0))
+    process.are_up("there")
+    await process.leases.handed_over()
+    assert await process.owners() == {""}
 
 
 async def test_giving_leases_up_has_an_end_although_the_store_hangs(process: Process) -> None:
@@ -332,12 +432,11 @@ async def test_shards_that_are_given_up_at_once_or_meanwhile_go_to_the_store_tog
     shards = await process.own(*range(SHARDS))
     process.store.asked.clear()
     process.store.delays.append((1.0, 0.0))
-    first = [asyncio.create_task(process.leases.release([shard])) for shard in shards[:3]]
-    await turns()
-    second = [asyncio.create_task(process.leases.release([shard])) for shard in shards[3:]]
-    await asyncio.gather(*first)
-    assert not any(task.done() for task in second), "theirs has only just been asked for"
-    await asyncio.gather(*second)
+    process.give_away(*shards[:3])
+    for shard in shards[3:]:
+        await asyncio.sleep(0.1)
+        process.give_away(shard)
+    await asyncio.sleep(1)
     assert [how for how, _ in process.store.asked].count("release") == 2
     assert await process.owners() == {""}
 
@@ -345,11 +444,11 @@ async def test_shards_that_are_given_up_at_once_or_meanwhile_go_to_the_store_tog
 async def test_a_shard_is_given_up_although_the_request_with_which_it_went_came_to_nothing(process: Process) -> None:
     one, other = await process.own(1, 2)
     process.store.delays.append((1_000.0, 0.0))
-    begun_s = asyncio.get_running_loop().time()
-    first = asyncio.create_task(process.leases.release([one]))
+    process.give_away(one)
     await asyncio.sleep(SETTINGS.acquire_timeout_s - 0.1)
-    await asyncio.gather(first, process.leases.release([other]))
-    assert asyncio.get_running_loop().time() - begun_s <= SETTINGS.acquire_timeout_s + 0.1
+    process.give_away(other)
+    await asyncio.sleep(0.2)
+    assert await process.owners(2) == {""}
     process.leases.confirmed()
     await turns()
     assert await process.owners(1, 2) == {""}, "what it has only by the store's account is compared"
@@ -357,14 +456,15 @@ async def test_a_shard_is_given_up_although_the_request_with_which_it_went_came_
 
 async def test_what_could_not_be_given_up_takes_no_later_lease_away(process: Process) -> None:
     shard, other = await process.own(1, 2)
-    process.store.delays.append((1_000.0, 0.0))
-    await process.leases.release([shard])
-    process.leases.want(shard)
-    await eventually(lambda: shard.ready)
-    await process.leases.release([other])
+    process.store.delays.append((10.0, 0.0))
+    process.give_away(shard)
+    await turns()
+    await process.own(1)
+    process.give_away(other)
+    await asyncio.sleep(20)
     process.leases.confirmed()
     await turns()
     assert shard.ready
-    assert process.lost == []
+    assert process.lost == [1, 2], "each once, when it was given up"
     assert await process.owners(1) == {process.owner}
     assert await process.owners(2) == {""}

@@ -24,7 +24,6 @@ from actorkit.errors import (
 )
 from actorkit.ids import Trace
 from actorkit.sharding.messages import (
-    MESSAGES,
     TEXT_MAX_CHARS,
     Failure,
     RemoteCall,
@@ -82,7 +81,7 @@ OTHERS = st.one_of(
 @pytest.fixture(scope="module")
 def codec() -> Codec:
     codec = Codec()
-    for message_type in MESSAGES:
+    for message_type in (RemoteCall, RemoteReply, RemoteReturn, ShardsOwned, ShardReleased):
         codec.declare(message_type)
     return codec
 

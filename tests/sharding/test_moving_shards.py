@@ -154,22 +154,17 @@ def test_the_store_is_asked_at_one_pace_while_a_shard_has_no_owner() -> None:
 class Unordered(Routing):
     """Calls go out as soon as the owner is known, whatever is still out elsewhere."""
 
-    def _may_follow(self, pipeline: Any, owner: str, tenure: int) -> bool:
-        return True
-
-    def _go_on(self, pipeline: Any) -> None:
-        out, pipeline.out = pipeline.out, 0
-        super()._go_on(pipeline)
-        pipeline.out += out
-        if pipeline.out:
-            self.pipelines[pipeline.pid] = pipeline
+    def go_on(self, shard: Any) -> None:
+        out, shard.out = shard.out, 0
+        super().go_on(shard)
+        shard.out += out
 
 
 class Forgetful(Routing):
     """What goes out again claims to go out for the first time."""
 
-    def _take_back(self, now: float, call: Any, *, again: bool) -> Any:
-        return super()._take_back(now, call, again=False)
+    def _take_back(self, node: str, numbers: Any, acted: Any) -> Any:
+        return super()._take_back(node, numbers, ())
 
 
 def found(seeds: Collection[int], **more: Any) -> str:

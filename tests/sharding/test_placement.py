@@ -10,17 +10,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actorkit.sharding.placement import LOAD_SLACK, Placement, place
+from actorkit.sharding.placement import LOAD_SLACK, place
 
 NAMES = st.text(min_size=1, max_size=12)
-MEMBERS = st.lists(NAMES, unique=True, max_size=20)
+MEMBERS = st.lists(NAMES, unique=True, min_size=1, max_size=20)
 
 
 def some(count: int, rng: random.Random) -> list[str]:
     return [f"node-{rng.getrandbits(40):x}" for _ in range(count)]
 
 
-def moved(before: Placement, after: Placement) -> int:
+def moved(before: list[str], after: list[str]) -> int:
     return sum(old != new for old, new in zip(before, after, strict=True))
 
 
@@ -36,18 +36,15 @@ def test_every_node_finds_the_same_owners_in_whatever_order_it_knows_the_members
 def test_every_shard_has_an_owner_and_nobody_more_than_there_is_room_for(members: list[str], shards: int) -> None:
     owners = place(shards, members)
     assert len(owners) == shards
-    if not members:
-        assert set(owners) == {None}
-        return
     for name in set(owners):
-        assert name is not None
+        assert name in members
         assert owners.count(name) < (1 + LOAD_SLACK) * shards / len(members) + 1
 
 
 def test_the_owners_are_the_same_for_ever() -> None:
     """Nodes of two versions of the program share one cluster during an upgrade."""
     owners = place(12, ["a", "b", "c"])
-    assert "".join(owner or "-" for owner in owners) == OWNERS_FOR_EVER
+    assert "".join(owners) == OWNERS_FOR_EVER
 
 
 OWNERS_FOR_EVER = "cacbabaaaccb"

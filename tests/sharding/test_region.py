@@ -17,10 +17,7 @@ from actorkit.errors import (
     RecoveryFailed,
     Unavailable,
 )
-from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
-from actorkit.sharding.messages import RemoteCall
 from tests.persistence.actors import Account, AccountState, Put
 from tests.persistence.kit import Nodes, eventually, take_over, turns
 
@@ -178,12 +175,12 @@ async def test_calls_that_waited_for_their_shard_go_before_one_that_is_sent_righ
     system = await nodes.start(shards=4)
     account = system.get(Account, "a")
     await account.note("0")
-    shard = system.region.shard(shard_of("account/a", 4))
-    doubt = asyncio.ensure_future(shard.settle_doubt(shard.epoch))
-    calls = [later(account.note(note)) for note in ("1", "2", "3")]
-    await asyncio.sleep(0)
+    shard = system.region.shard_of("account/a")
+    shard.raise_epoch(shard.epoch)
+    calls = [account.note.begin(note) for note in ("1", "2", "3")]
     assert len(shard.waiting) == 3
-    await doubt
+    while not shard.ready:
+        await asyncio.sleep(0)
     await asyncio.gather(*calls, account.note("4"))
     assert await account.notes() == ["0", "1", "2", "3", "4"]
 
@@ -197,20 +194,14 @@ async def test_calls_of_other_nodes_go_on_only_where_nobody_else_has_owned_the_s
     system = await nodes.start(journal, shards=1)
     await system.get(Account, "a").note("0")
     region = system.region
-    shard, back = region.shard(0), list[Call[Any]]()
-    doubt = asyncio.ensure_future(shard.settle_doubt(shard.epoch))
-    await asyncio.sleep(0)
-    calls: list[Call[Any]] = []
-    for number in range(3):
-        note = entity_type_of(Account).handlers["note"]
-        message = RemoteCall(number, 0, 1, "account", "a", "note", b"", f"c{number}", 1.0)
-        call = region.arrived(PersistenceId("account", "a"), note, (f"{number + 1}",), message)
+    shard, back = region.shards[0], list[Call[Any]]()
+    shard.raise_epoch(shard.epoch)
+    calls: list[Any] = [system.get(Account, "a").note(f"{number + 1}") for number in range(3)]
+    for call in calls:
         call.hand_back = back.append
-        region.enter(call)
-        calls.append(call)
+        region.begin(call)
     if others:
         await take_over(journal.inner, 0)
-    assert await doubt is not others
     await eventually(lambda: back or calls[-1].future.done())
     assert back == (calls if others else [])
     await eventually(lambda: shard.ready)

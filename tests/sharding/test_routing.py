@@ -8,8 +8,9 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import Overloaded, Unavailable
-from actorkit.sharding.routing import Deliver, Fail, ReadOwners, Routing, SendCall
+from actorkit.sharding.routing import TICK_S, Routing, Shed
 from actorkit.sharding.settings import ShardingSettings
+from actorkit.sharding.shard import Shard
 
 SETTINGS = ShardingSettings()
 SHARD = 3
@@ -31,9 +32,9 @@ class Chance:
 class Call:
     """As much of one as routing looks at."""
 
-    def __init__(self, name: str, pid: str, order: int, *, query: bool = False) -> None:
+    def __init__(self, name: str, order: int, *, query: bool = False) -> None:
         self.name = name
-        self.pid = pid
+        self.pid = "e"
         self.order = order
         self.attempt = 1
         self.query = query
@@ -49,7 +50,9 @@ class Bench:
     """A region on node "me", which is connected to "x", "y" and "z"."""
 
     def __init__(self, **changes: Any) -> None:
-        self.routing = Routing("me", 8, settings=msgspec.structs.replace(SETTINGS, **changes), randomness=Chance())
+        shards = [Shard(number, lambda: True, lambda: None) for number in range(8)]
+        self.shard, self.other = shards[SHARD], shards[0]
+        self.routing = Routing(shards, settings=msgspec.structs.replace(SETTINGS, **changes), randomness=Chance())
         self.now = 0.0
         self._order = 0
         self.calls: dict[str, Any] = {}
@@ -58,8 +61,12 @@ class Bench:
         for node in "xyz":
             self.connected(node)
 
+    @property
+    def count(self) -> int:
+        return self.routing.waiting + self.routing.out
+
     def members(self, names: str, *, has_owners: bool = True) -> list[str]:
-        self.routing.members(self.now, set(names.split()), has_owners=has_owners)
+        self.routing.members(set(names.split()), has_owners=has_owners)
         return self.seen()
 
     def connected(self, node: str) -> list[str]:
@@ -67,14 +74,14 @@ class Bench:
         return self.seen()
 
     def disconnected(self, node: str) -> list[str]:
-        self.routing.disconnected(self.now, node)
+        self.routing.disconnected(node)
         return self.seen()
 
-    def submit(self, *names: str, entity: str = "e", order: int = 0, query: bool = False) -> list[str]:
+    def submit(self, *names: str, shard: Shard | None = None, order: int = 0, query: bool = False) -> list[str]:
         for name in names:
             self._order += 1
-            self.calls[name] = Call(name, entity, order or self._order, query=query)
-            self.routing.submit(self.now, self.calls[name], SHARD)
+            self.calls[name] = Call(name, order or self._order, query=query)
+            self.routing.submit(shard or self.shard, self.calls[name])
         return self.seen()
 
     def seen(self) -> list[str]:
@@ -82,21 +89,24 @@ class Bench:
         seen: list[str] = []
         effect: Any
         for effect in self.routing.poll():
-            match effect:
-                case SendCall():
-                    self.numbers[effect.call.name] = effect.number
-                    seen.append(f"{effect.call.name}>{effect.node}{effect.tenure}" + "!" * (effect.call.attempt - 1))
-                case Deliver():
-                    seen.append(effect.call.name + "!" * (effect.call.attempt - 1))
-                case ReadOwners():
-                    seen.append("?")
-                case Fail():
-                    assert isinstance(effect.error, Overloaded | Unavailable)
-                    seen.append(f"{effect.call.name} fails")
+            name, marks = effect.call.name, "!" * (effect.call.attempt - 1)
+            if isinstance(effect, Shed):
+                assert isinstance(effect.error, Overloaded | Unavailable)
+                seen.append(f"{name} fails")
+            elif effect.node is None:
+                seen.append(name + marks)
+            else:
+                self.numbers[name] = effect.number
+                seen.append(f"{name}>{effect.node}{effect.tenure}{marks}")
         return seen
 
     def owned(self, node: str, tenure: int) -> list[str]:
-        self.routing.told(node, [(SHARD, tenure)])
+        self.routing.told(node, {SHARD: tenure})
+        return self.seen()
+
+    def acquired(self, epoch: int) -> list[str]:
+        self.shard.acquired(epoch)
+        self.routing.go_on(self.shard)
         return self.seen()
 
     def answered(self, node: str, call: str) -> list[str]:
@@ -105,25 +115,24 @@ class Bench:
 
     def returned(self, node: str, *calls: str, acted: str = "") -> list[str]:
         numbers = [self.numbers[call] for call in calls]
-        self.routing.returned(self.now, node, numbers, [self.numbers[call] for call in acted.split()])
+        self.routing.returned(node, numbers, [self.numbers[call] for call in acted.split()])
         return self.seen()
 
     def next_try(self) -> list[str]:
-        """Waits until it wants to look at what it holds back."""
-        assert self.routing.wake_s is not None
-        assert self.now < self.routing.wake_s <= self.now + 0.5
-        self.now = self.routing.wake_s
+        """Waits until it looks at what waits; "?": something still does, so the store is asked."""
+        assert self.routing.waiting
+        self.now += TICK_S
         self.routing.tick(self.now)
-        return self.seen()
+        return self.seen() + ["?"] * bool(self.routing.waiting)
 
 
 def test_calls_wait_until_a_node_says_that_it_owns_their_shard() -> None:
     bench = Bench()
     assert bench.submit("a", "b") == []
-    assert bench.submit("c", entity="f") == []
+    assert bench.submit("c") == []
     assert bench.owned("x", 5) == ["a>x5", "b>x5", "c>x5"]
     assert bench.submit("d") == ["d>x5"]
-    assert bench.routing.count == 4
+    assert bench.count == 4
 
 
 def test_the_store_is_looked_at_again_and_again_while_calls_wait_for_an_owner() -> None:
@@ -131,7 +140,7 @@ def test_the_store_is_looked_at_again_and_again_while_calls_wait_for_an_owner() 
     bench.submit("a")
     assert [bench.next_try() for _ in range(5)] == [["?"]] * 5
     assert bench.owned("x", 1) == ["a>x1"]
-    assert bench.routing.wake_s is None
+    assert not bench.routing.waiting
 
 
 def test_calls_wait_until_their_owner_can_be_reached() -> None:
@@ -150,7 +159,8 @@ def test_a_call_that_comes_back_keeps_its_place() -> None:
     assert bench.returned("x", "b") == []
     assert bench.submit("d") == []
     assert bench.owned("y", 2) == [], "a and c are still out"
-    assert bench.submit("other", entity="f") == ["other>y2"], "which is no matter to other entities"
+    bench.routing.told("y", {bench.other.number: 2})
+    assert bench.submit("other", shard=bench.other) == ["other>y2"], "which is no matter to other shards"
     assert bench.answered("x", "a") == []
     assert bench.returned("x", "c") == ["b>y2", "c>y2", "d>y2"]
 
@@ -232,7 +242,7 @@ def test_an_owner_of_a_newer_tenure_gets_what_it_returned_at_once() -> None:
 
 def test_that_there_is_no_connection_to_oneself_does_not_matter() -> None:
     bench = Bench()
-    bench.routing.acquired(SHARD, 1)
+    bench.acquired(1)
     bench.disconnected("me")
     assert bench.submit("a") == ["a"]
 
@@ -240,18 +250,16 @@ def test_that_there_is_no_connection_to_oneself_does_not_matter() -> None:
 def test_calls_are_delivered_where_the_shard_is_owned_here() -> None:
     bench = Bench()
     assert bench.submit("a", "b") == []
-    bench.routing.acquired(SHARD, 4)
-    assert bench.seen() == ["a", "b"]
-    assert not bench.routing.pipelines
+    assert bench.acquired(4) == ["a", "b"]
     assert bench.submit("c") == ["c"]
-    assert bench.routing.count == 0
+    assert bench.count == 0
 
 
 def test_what_had_no_answer_here_goes_elsewhere_before_what_came_later() -> None:
     bench = Bench()
-    bench.routing.acquired(SHARD, 1)
+    bench.acquired(1)
     assert bench.submit("a", "b") == ["a", "b"]
-    bench.routing.released(SHARD)
+    bench.shard.lost()
     assert bench.submit("c") == []
     assert bench.submit("b", order=2) == [], "undone, and back"
     assert bench.owned("y", 2) == ["b>y2", "c>y2"]
@@ -260,11 +268,11 @@ def test_what_had_no_answer_here_goes_elsewhere_before_what_came_later() -> None
 def test_the_owner_hears_from_its_own_lease_that_it_is_none_any_more() -> None:
     """Calls are in progress here, and nobody else knows which."""
     bench = Bench()
-    bench.routing.acquired(SHARD, 1)
+    bench.acquired(1)
     bench.submit("a")
     assert bench.owned("y", 2) == []
     assert bench.submit("b") == ["b"]
-    bench.routing.released(SHARD)
+    bench.shard.lost()
     assert bench.submit("c") == ["c>y2"]
 
 
@@ -275,12 +283,12 @@ def test_calls_that_have_ended_are_forgotten_where_they_are_held_back() -> None:
     assert bench.owned("x", 1) == ["b>x1"]
     bench.calls["b"].has_ended = True
     bench.returned("x", "b")
-    assert bench.routing.count == 0
-    assert bench.routing.wake_s is None, "nobody wants to know any more"
+    assert bench.count == 0
+    assert not bench.routing.waiting, "nobody wants to know any more"
     bench.submit("c")
     bench.calls["c"].has_ended = True
     assert bench.next_try() == []
-    assert bench.routing.wake_s is None
+    assert not bench.routing.waiting
 
 
 def test_buffers_are_bounded_and_room_is_made_of_what_has_ended() -> None:
@@ -288,11 +296,13 @@ def test_buffers_are_bounded_and_room_is_made_of_what_has_ended() -> None:
     assert bench.submit("a", "b", "c") == []
     assert bench.submit("d") == ["d fails"]
     bench.calls["b"].has_ended = True
-    bench.now = 1.0
+    assert bench.next_try() == ["?"]
+    assert bench.submit("d") == []
+    bench.calls["a"].has_ended = True
     assert bench.submit("e") == []
-    assert bench.owned("x", 1) == ["a>x1", "c>x1", "e>x1"]
+    assert bench.owned("x", 1) == ["c>x1", "d>x1", "e>x1"]
     assert bench.submit("f", "g", "h") == ["f>x1", "g>x1", "h fails"]
-    bench.answered("x", "a")
+    bench.answered("x", "c")
     assert bench.submit("i") == ["i>x1"]
 
 
@@ -301,19 +311,28 @@ def test_a_call_that_could_not_be_sent_is_given_back_and_the_next_ones_go_on() -
     bench.owned("x", 1)
     bench.submit("a", "b")
     assert bench.answered("x", "a") == []
-    assert bench.routing.count == 1
+    assert bench.count == 1
 
 
-def test_a_region_that_stops_gives_up_what_it_holds_back() -> None:
+def test_nothing_is_delivered_here_before_all_is_back_from_the_former_owner() -> None:
     bench = Bench()
     bench.owned("x", 1)
-    bench.submit("a")
-    bench.returned("x", "a")
-    bench.submit("b", entity="f")
-    bench.submit("c")
-    assert [call.name for call in bench.routing.give_up()] == ["a", "b", "c"]  # type: ignore[attr-defined]
-    assert bench.routing.count == 0
-    assert bench.routing.wake_s is None
+    bench.submit("a", "b")
+    assert bench.acquired(2) == []
+    assert bench.submit("c") == []
+    assert bench.returned("x", "b") == []
+    assert bench.disconnected("x") == ["a!", "b", "c"]
+
+
+def test_calls_wait_while_the_epoch_is_raised_or_the_shard_is_drained_and_go_to_nobody_else() -> None:
+    bench = Bench()
+    bench.acquired(1)
+    bench.shard.raise_epoch(1)
+    assert bench.submit("a") == []
+    assert bench.acquired(2) == ["a"]
+    bench.shard.drain()
+    assert bench.submit("b") == []
+    assert bench.owned("y", 3) == []
 
 
 def test_where_nobody_owns_shards_a_call_ends_with_that_and_not_with_its_deadline() -> None:
@@ -322,5 +341,5 @@ def test_where_nobody_owns_shards_a_call_ends_with_that_and_not_with_its_deadlin
     bench.submit("a")
     while (seen := bench.next_try()) == ["?"]:
         assert bench.now < bench.calls["a"].deadline, "its deadline would say less"
-    assert seen == ["a fails", "?"]
+    assert seen == ["a fails"]
     assert bench.now > bench.calls["a"].deadline - 0.5, "one that owns some may come yet"

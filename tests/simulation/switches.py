@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
@@ -90,11 +89,11 @@ def _answers_leave_at_once() -> list[Any]:
     def submitted(self: Entity, answer: Answer, append: Any) -> None:
         self.let_out(answer)
         # What has left cannot leave again; the rest goes on as ever.
-        answer.views, answer.snapshot, answer.then = (), None, lambda entity: None
+        answer.views, answer.snapshot = (), None
         submit(self, answer, append)
 
     def answered(self: Entity, call: Any, reply: Any, ending: Any, size_bytes: int = 0) -> None:
-        self.let_out(Answer(call, reply, ending, 0, 0))
+        self.let_out(Answer(call, reply, ending, 0))
 
     return [
         patch.object(Entity, "_submit", submitted),
@@ -130,22 +129,22 @@ def _every_lease_is_valid() -> list[Any]:
 
 
 def _epochs_are_not_raised() -> list[Any]:
-    async def believe(self: Shard, epoch: int) -> bool:
-        return self.ready
-
-    return [patch.object(Shard, "settle_doubt", believe)]
+    return [patch.object(Shard, "raise_epoch", lambda self, above: None)]
 
 
 def _shards_are_given_up_at_once() -> list[Any]:
     evict = Region.evict
 
     def evicted(self: Region, shard: Shard) -> None:
-        router = self._router
-        back: list[tuple[int, Any]] = []
-        with patch.object(self, "_router", SimpleNamespace(submit=lambda *call: back.append(call))):
+        def submit(call: Any) -> None:
+            self.routing.submit(shard, call)
+            self.router.carry_out()
+
+        back: list[Any] = []
+        with patch.object(self.routing, "submit", lambda shard, call: back.append(call)):
             evict(self, shard)
         for number, call in enumerate(reversed(back)):
-            self._loop.call_later(1.0 + number / 1000, router.submit, *call)
+            self._loop.call_later(1.0 + number / 1000, submit, call)
 
     return [patch.object(Entities, "is_quiet", lambda self, shard: True), patch.object(Region, "evict", evicted)]
 

@@ -110,7 +110,7 @@ async def shards_of(cluster: SimulatedCluster, node: str) -> list[int]:
         for shard in await cluster.world.store.disk.store.status():
             owner = shard.owner.partition("#")[0]
             system = nodes.get(owner)
-            if system is not None and system.region.shard(shard.shard).epoch == shard.epoch:
+            if system is not None and system.region.shards[shard.shard].epoch == shard.epoch:
                 served[owner].append(shard.shard)
         if all(served.values()):
             return served[node]

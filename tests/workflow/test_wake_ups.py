@@ -87,7 +87,7 @@ async def test_a_run_that_is_replaced_while_it_is_found_to_have_ended_begins_ane
     first.set_result(None)
     await turns()
     # The drive starts over, and what the next one asks waits behind the end.
-    system.runner.evicted(system.region.shard(0))
+    system.runner.evicted(system.region.shards[0])
     await eventually(lambda: system.runner.under_way)
     await turns()
     replaced = start(run.replace("second"))

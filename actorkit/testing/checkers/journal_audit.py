@@ -17,7 +17,7 @@ from typing import Any, Final
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import event_digest, open_snapshot, restore_state
+from actorkit.persistence.snapshots import OTHER_HISTORY, UNFIT, restore_state
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.contents import Contents, StoredOutcome, command_id_of, outcome_of
 from actorkit.testing.checkers.history import History, Operation, Outcome, Violation, plain
@@ -249,19 +249,17 @@ def check_snapshots(
             continue
         events = contents.streams.get(stream, [])
         for snapshot in snapshots:
-            body = open_snapshot(entity_type, snapshot)
-            if isinstance(body, str):
-                continue
             before = events[: snapshot.sequence]
-            if len(before) < snapshot.sequence or not before or event_digest(before[-1]) != body.event:
-                if not may_go_back:
-                    what = f"the snapshot of event {snapshot.sequence} is of an event that the journal does not have"
-                    violations.append(Violation("P2", stream, what))
+            restored = restore_state(entity_type, snapshot, before[-1] if before else None)
+            if restored == OTHER_HISTORY and not may_go_back:
+                what = f"the snapshot of event {snapshot.sequence} is of an event that the journal does not have"
+                violations.append(Violation("P2", stream, what))
+            if isinstance(restored, str) and restored != UNFIT:
                 continue
             state = entity_type.new_state()
             page = [(each.sequence, each.type, each.version, each.payload, each.time_us) for each in before]
             entity_type.fold(state, stream, page, 0)
-            if restore_state(entity_type, body) != state:
+            if restored != state:
                 what = f"the snapshot of event {snapshot.sequence} is not what the events up to it add up to"
                 violations.append(Violation("P7", stream, what))
     return violations
