@@ -68,7 +68,7 @@ run: $(VENV)/.ready-to-run
 test: $(VENV)/.ready-to-develop
 	@# Else each process that a test starts compiles them anew, where PYTHONDONTWRITEBYTECODE is set.
 	$(BIN)/python -m compileall -q actorkit examples
-	$(BIN)/python -m pytest -n $(WORKERS) $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(PYTEST_ARGS)
 
 # A failing run is made smaller and kept where the tests of seeds run it again.
 simulate: $(VENV)/.ready-to-develop

@@ -176,9 +176,13 @@ def _unstorable(append: Append) -> str | None:
     Engines store text as UTF-8 and numbers in 64 bits. Violations are so rare that the hot path does not look for
     them: a backend asks for this when a batch turned out not to be representable, to find out which append it was.
     """
-    texts = [append.stream, append.key or "", *(event.type for event in append.events)]
-    numbers = [append.time_us, append.expected, append.epoch, *(event.version for event in append.events)]
-    texts += [sending.target for sending in append.sends]
+    texts = [append.stream, append.key or ""]
+    numbers = [append.time_us, append.expected, append.epoch]
+    for event in append.events:
+        texts.append(event.type)
+        numbers.append(event.version)
+    for sending in append.sends:
+        texts.append(sending.target)
     for reminder in append.reminders:
         texts.append(reminder.name)
         numbers.append(reminder.at_us)
@@ -199,6 +203,6 @@ def _unstorable(append: Append) -> str | None:
             text.encode()
     except UnicodeEncodeError as error:
         return f"{error.object[:40]!r} cannot be written as UTF-8"
-    if any(abs(number) > INT64_MAX for number in numbers):
+    if max(numbers) > INT64_MAX or min(numbers) < -INT64_MAX:
         return "a number does not fit in 64 bits"
     return None

@@ -178,13 +178,17 @@ class MemoryJournal:
         if leaves_record(append):
             self._record(append)
         head = len(self._shards[append.shard].log)
-        new_lanes = {each.target for each in append.sends if self._find((append.stream, each.target, True)) is None}
+        first_in_lanes = bool(append.sends) and self._begins_lanes(append)
         self._owe(append, head)
         if append.run is not None:
             self._note(append, append.run)
         for form in append.forms:
             self._forms.setdefault(form[:4], form)
-        return Appended(head, 0 < len(new_lanes) == len(append.sends))
+        return Appended(head, first_in_lanes)
+
+    def _begins_lanes(self, append: Append) -> bool:
+        new_lanes = {each.target for each in append.sends if self._find((append.stream, each.target, True)) is None}
+        return len(new_lanes) == len(append.sends)
 
     def _record(self, append: Append) -> None:
         shard = self._shards[append.shard]

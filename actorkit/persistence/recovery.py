@@ -57,29 +57,35 @@ async def recover(
     """
     recovery = await _start(store, entity_type, stream, max_sequence, max_time_us)
 
+    ahead: dict[int, asyncio.Task[EventPage]] = {}
+    """Reads that are under way, by the sequence after which they begin."""
+
     def read(after: int) -> Coroutine[Any, Any, EventPage]:
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)
         return store.read_events(stream, after=after, limit=limit)
 
-    page = await read(recovery.sequence)
-    while page.sequences:
-        if max_time_us is not None and page.time_us > max_time_us:
-            # Times never decrease, so the last page is found by halving.
-            page_events = len(page.sequences) // 2
-            page = await read(recovery.sequence)
-        elif not page.more:
-            recovery.fold(entity_type, stream, page)
-            break
-        else:
-            # The store reads the next page while this one is folded, which blocks the loop.
-            ahead = asyncio.create_task(read(page.sequences[-1]))
-            try:
-                await asyncio.sleep(0)
+    try:
+        while (page := await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
+            if max_time_us is not None and page.time_us > max_time_us:
+                # Times never decrease, so the last page is found by halving.
+                page_events = len(page.sequences) // 2
+                continue
+            if not page.more:
                 recovery.fold(entity_type, stream, page)
-                page = await ahead
-            finally:
-                ahead.cancel()
-                await asyncio.gather(ahead, return_exceptions=True)
+                break
+            # Two pages are read while this one is folded, which blocks the loop. Where the second begins follows from
+            # there being no gaps; it is given up where the first turns out shorter.
+            last = page.sequences[-1]
+            wanted = (last, last + page_events) if len(page.sequences) == page_events else (last,)
+            for after in ahead.keys() - wanted:
+                ahead.pop(after).cancel()
+            ahead |= {after: asyncio.create_task(read(after)) for after in wanted if after not in ahead}
+            await asyncio.sleep(0)
+            recovery.fold(entity_type, stream, page)
+    finally:
+        for task in ahead.values():
+            task.cancel()
+        await asyncio.gather(*ahead.values(), return_exceptions=True)
     return recovery
 
 

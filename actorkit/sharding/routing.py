@@ -98,7 +98,8 @@ class Routing:
             full = Overloaded(f"the buffer of shard {shard.number}", limit=settings.buffer_max_calls)
             self._effects.append(Shed(call, full))
         elif self.waiting + self.out >= settings.calls_max:
-            self._effects.append(Shed(call, Overloaded("what waits for other nodes", limit=settings.calls_max)))
+            full = Overloaded("what waits for shards and other nodes", limit=settings.calls_max)
+            self._effects.append(Shed(call, full))
         else:
             self._wait(shard, [call])
             self.go_on(shard)

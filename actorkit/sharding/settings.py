@@ -22,8 +22,8 @@ class ShardingSettings(msgspec.Struct, frozen=True, kw_only=True):
     ``Overloaded``, or makes another one be that would have to wait longer."""
 
     calls_max: int = 100_000
-    """Calls of one region that wait for other nodes: held back until the owner of their shard is known, or sent to it
-    and not yet answered. One more is answered ``Overloaded``. About 1 KiB each."""
+    """Calls of one region that wait: for their shard to have an owner that takes them, or for the answer of another
+    node. One more is answered ``Overloaded``. About 1 KiB each."""
 
     remote_margin_s: float = 0.02
     """The part of a call's remaining time that is kept for the way back from the owner, so that its "surely not

@@ -14,6 +14,9 @@ SEEDS_MAX = 100
 """More than any of them should take."""
 CONTROLS = 12
 
+pytestmark = pytest.mark.timeout(600)
+"""The twelve runs of the hand-off's order alone take over a minute of a busy machine."""
+
 by_name = pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.name.replace(" ", "-"))
 
 
