@@ -181,8 +181,8 @@ def _unstorable(append: Append) -> str | None:
     for event in append.events:
         texts.append(event.type)
         numbers.append(event.version)
-    for sending in append.sends:
-        texts.append(sending.target)
+    if append.sends:
+        texts += [sending.target for sending in append.sends]
     for reminder in append.reminders:
         texts.append(reminder.name)
         numbers.append(reminder.at_us)

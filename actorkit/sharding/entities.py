@@ -25,7 +25,8 @@ from actorkit.sharding.shard import Shard
 
 __all__ = ["Entities"]
 
-_SWEEP_S: Final = 1.0
+_SWEEP_MIN_S: Final = 0.001
+_SWEEP_MAX_S: Final = 1.0
 """The longest interval between sweeps: states and remembered keys grow also while no entity comes in."""
 _LOOKS_OF_A_SWEEP: Final = 1_000
 _LOOKS: Final = 64
@@ -60,7 +61,7 @@ class Entities:
         self._reopen = self.reopen
         """Bound once, since every entity keeps it."""
         self._sweeper: asyncio.TimerHandle | None = None
-        self._sweep_s = min(_SWEEP_S, settings.passivate_after_s / 10)
+        self._sweep_s = min(max(settings.passivate_after_s / 10, _SWEEP_MIN_S), _SWEEP_MAX_S)
         self._sweeps = 0
         """The number of sweeps so far: an entity's last use is told in these."""
         self._ticker: asyncio.TimerHandle | None = None

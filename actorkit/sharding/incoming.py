@@ -12,8 +12,6 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-import msgspec
-
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
@@ -57,8 +55,8 @@ class Incoming:
             shard = region.shard_of(str(pid)) if entity is None else region.shards[entity.shard.number]
             if message.shard != shard.number:
                 raise ConfigurationError(f"{pid} is not in shard {message.shard}: the number of shards differs")
-        except (ConfigurationError, msgspec.MsgspecError, ValueError, TypeError) as error:
-            why = f"the node at {self._remoting.address}, which owns it, cannot take it: {error}"
+        except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+            why = f"the node at {self._remoting.address}, which owns it, cannot take it: {str(error) or repr(error)}"
             self._fail(sender, message.number, pid, Unavailable(str(pid), why))
             return
         if region.is_stopping or message.tenure != shard.served_tenure:

@@ -95,6 +95,9 @@ class Region:
     async def stop(self) -> None:
         """Takes no more calls, waits for those in progress, here and at other nodes, and gives the shards up."""
         self.is_stopping = True
+        for shard in self.shards:
+            for call in self.routing.take_waiting(shard) if shard.epoch else ():
+                call.fail(Unavailable(str(self._node), "it is stopping"))
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._loop.time() < until_s and (len(self._deadlines) or not self.memory.all_idle):
             await asyncio.sleep(_POLL_S)

@@ -6,9 +6,10 @@ its owner cannot be reached, or it is owned here and its entities take no calls.
 
 **Order.** The calls of one shard go on in the order of their ``order`` numbers. While some are out at one owner, later
 ones follow at once to the same owner under the same tenure; otherwise, and as soon as one has come back, they wait
-until every one that is out has been answered, has come back, or its connection is lost. That is soon, since a tenure
-ends only when all of its calls are answered or returned, or its node is no member any more. So whatever an owner runs,
-it runs in order, and it needs no memory of its callers.
+until every one that is out has been answered, has come back, has ended, or its connection is lost. So whatever an owner
+runs, it runs in order, and it needs no memory of its callers. The wait is short, since a tenure ends only when all of
+its calls are answered or returned, or its node is no member any more; where a link falls silent just then, it lasts
+until remoting gives that up. A shard that has come here is closed meanwhile to the calls of other nodes, too.
 
 **Once.** A call whose connection was lost may have been run, and so may one that came back marked so: it goes out again
 as a further attempt, which makes the owner look it up by its command id. (Queries go out again as they are.) Each
@@ -158,7 +159,11 @@ class Routing:
         return sent
 
     def tick(self, now: float) -> None:
-        """Forgets waiting calls that have ended, and tries the others again."""
+        """Forgets calls that have ended, and tries those that wait again."""
+        for node, out in self._out.items():
+            for number in [number for number, sent in out.items() if sent.call.has_ended]:
+                # No answer may ever come, and the shard's other calls would wait for it.
+                self._take_out(node, number)
         for shard in self._shards:
             shard.refuses = False
             for call in self.take_waiting(shard):

@@ -95,8 +95,9 @@ class Shard:
             self._ask_store()
 
     def wait_for_lease(self, then: Callable[[], None]) -> None:
-        self._waiters[then] = None
-        self._ask_store()
+        if then not in self._waiters:
+            self._waiters[then] = None
+            self._ask_store()
 
     def take_waiters(self) -> list[Callable[[], None]]:
         """Takes out who has waited for the lease, if it holds now or is lost."""

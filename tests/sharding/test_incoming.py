@@ -126,6 +126,19 @@ async def test_a_call_for_a_shard_that_is_not_its_entitys_is_refused_whether_it_
     assert all("the number of shards differs" in str(reply.failure) for reply in replies)
 
 
+async def test_a_call_is_answered_whatever_reading_its_arguments_raises(monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(*_: bytes) -> None:
+        raise AssertionError
+
+    monkeypatch.setattr(HANDLERS["put"].signature, "decode_sent", check)
+    wire = _Wire()
+    wire.call(CALL)
+    [reply] = wire.replies()
+    assert reply.failure is not None
+    assert reply.failure.kind == "unavailable"
+    assert "AssertionError" in reply.failure.why
+
+
 async def test_a_return_is_sent_however_much_waits_already() -> None:
     wire = _Wire(admitting=False)
     wire.filled = 1_000_000.0

@@ -330,6 +330,21 @@ async def test_what_rests_on_memory_waits_until_the_node_is_known_to_be_a_member
     assert told == [True]
 
 
+async def test_whoever_waits_for_the_lease_already_does_not_have_the_store_asked_again(process: Process) -> None:
+    [shard] = await process.own(1)
+    process.is_member = False
+    told: list[None] = []
+
+    def then() -> None:
+        told.append(None)
+
+    for _ in range(100):
+        shard.wait_for_lease(then)
+    process.is_member = True
+    process.leases.confirmed()
+    assert (process.looks, len(told)) == (1, 1)
+
+
 async def test_nothing_in_memory_counts_once_the_node_was_excluded(process: Process) -> None:
     shards = await process.own(1, 2)
     told: list[bool] = []

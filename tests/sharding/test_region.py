@@ -155,6 +155,13 @@ async def test_entities_leave_by_themselves_when_there_were_too_many(nodes: Node
     assert system.region.entities == 100
 
 
+async def test_entities_may_leave_as_soon_as_they_are_idle(nodes: Nodes) -> None:
+    system = await nodes.start(passivate_after_s=0)
+    assert await system.get(Account, "a").put(1) == 1
+    await eventually(lambda: not system.region.entities)
+    assert await system.get(Account, "a").put(1) == 2
+
+
 async def test_busy_entities_do_not_hide_the_idle_ones_behind_them(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, entities_max=300, deadline_default_s=1000, append_timeout_s=1000)
@@ -253,6 +260,19 @@ async def test_a_call_in_progress_ends_while_its_node_stops_and_no_other_begins(
     assert await call == 1
     await stop
     assert Account.runs == ["put 1"]
+
+
+async def test_a_call_that_waits_for_a_shard_of_its_own_node_does_not_hold_up_the_stop(nodes: Nodes) -> None:
+    journal = nodes.journal()
+    system = await nodes.start(journal, shards=1, drain_timeout_s=10)
+    await system.served()
+    journal.leases_fail = JournalUnavailable("cut off")
+    system.region.shards[0].raise_epoch(1)
+    call = system.get(Account, "a").put.begin(1)
+    begun_s = asyncio.get_running_loop().time()
+    await system.stop()
+    assert "it is stopping" in str(call.exception())
+    assert asyncio.get_running_loop().time() - begun_s < 1
 
 
 async def test_what_has_no_answer_when_the_drain_is_over_ends_with_what_is_known(nodes: Nodes) -> None:

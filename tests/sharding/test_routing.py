@@ -324,6 +324,19 @@ def test_nothing_is_delivered_here_before_all_is_back_from_the_former_owner() ->
     assert bench.disconnected("x") == ["a!", "b", "c"]
 
 
+def test_a_call_that_is_never_answered_holds_up_its_shard_no_longer_than_it_lasts() -> None:
+    bench = Bench()
+    bench.owned("x", 1)
+    bench.submit("dropped")
+    bench.acquired(2)
+    assert bench.submit("a") == []
+    assert bench.next_try() == ["?"]
+    bench.calls["dropped"].has_ended = True
+    assert bench.next_try() == ["a"]
+    assert bench.count == 0
+    assert bench.routing.answered("x", bench.numbers["dropped"]) is None
+
+
 def test_calls_wait_while_the_epoch_is_raised_or_the_shard_is_drained_and_go_to_nobody_else() -> None:
     bench = Bench()
     bench.acquired(1)
