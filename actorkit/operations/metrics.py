@@ -27,6 +27,7 @@ _ENTITIES: Final = {
     "commands": "Commands that entities have carried out.",
     "queries": "Queries that entities have answered.",
     "rejected": "Calls that entities have refused.",
+    "messages_refused": "Messages and reminders that were refused, and are kept for people to look at.",
     "deduplicated": "Commands that came again, and were answered as the first time.",
     "handler_failures": "Handlers that raised: defects.",
     "settlements": "Entities that went back to what the journal says, since something had failed.",

@@ -81,7 +81,10 @@ class PersistentActor(Generic[S, E]):
 
     @property
     def version(self) -> int:
-        """The sequence number of the last record, this command's included; 0 before the first."""
+        """The number of the last event, those that this command has emitted included; 0 before the first.
+
+        A command that only sends, reminds or forgets takes a number too, but only once it has returned.
+        """
         return self._entity.sequence
 
     @property
@@ -125,8 +128,8 @@ class PersistentActor(Generic[S, E]):
             cls = type(event)
             if cls not in entity_type.events:
                 raise DeclarationError(
-                    f"{entity_type.cls.__qualname__} emits {cls.__qualname__}, which it does not declare: add it to "
-                    "PersistentActor[State, Events]"
+                    f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare: it emits "
+                    "instances of the classes in PersistentActor[State, Events]"
                 )
             version, apply = cls.event_version, entity_type.state.appliers[cls]
             payload, stored = entity_type.codec.encode(event)

@@ -26,6 +26,7 @@ __all__ = ["NOWHERE", "NO_TRACE", "Call", "CallTarget", "Handler", "Kind", "Prog
 
 R = TypeVar("R")
 
+_SHARE: Final = "what two handlers share belongs into a plain method, and what needs answers into a @workflow"
 
 # No enums: each call looks at these a dozen times, and in Python 3.11 a member of one costs three function calls.
 Kind: TypeAlias = Literal["command", "query"]
@@ -140,7 +141,14 @@ class Call(Coroutine[Any, Any, R]):
         """Returns a call that this node cannot run to the node that sent it; ``None`` for local calls."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
+            if handler.kind == "query":
+                raise TypeError(f"{self!r} changes nothing, and an entity cannot wait for its answer: {_SHARE}")
             here.decision.made.append(self)
+
+    def __bool__(self) -> bool:
+        if self.target is NOWHERE:
+            raise TypeError(f"{self!r} is a call and not its answer, which an entity cannot wait for: {_SHARE}")
+        return True
 
     # ------------------------------------------------------------------------------------------------- as a coroutine
 

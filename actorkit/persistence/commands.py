@@ -104,7 +104,7 @@ class HandlerDeclaration(Generic[A, P, R]):
                 f"{function.__qualname__} is a {kind} and async, but an entity decides at once and waits for "
                 "nobody: make it a plain def. What is to happen elsewhere it sends, as in "
                 'self.send(self.get(Wallet, "ann").deposit(5)), or is reminded of; what needs the answer of others '
-                "first is for whoever calls it to ask"
+                "first is a @workflow"
             )
         self.kind: Kind = kind
         self.function = function

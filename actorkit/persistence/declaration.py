@@ -107,7 +107,8 @@ class EntityType:
         if not sequences:
             return
         if list(sequences) != list(range(after + 1, after + 1 + len(sequences))):
-            raise _not_gapless(stream, sequences, after)
+            before, sequence = next(pair for pair in enumerate(sequences, after) if pair[1] != pair[0] + 1)
+            raise JournalCorrupt(f"{stream} has event {sequence} after event {before}: events are missing or doubled")
         left = iter(page.payloads)
         known = self._known.get(kinds[0])
         try:
@@ -146,19 +147,10 @@ def entity_type_of(cls: type[Any]) -> EntityType:
     if not isinstance(declared, EntityType) or declared.cls is not cls:
         name = getattr(cls, "__qualname__", repr(cls))
         raise DeclarationError(
-            f"{name} is no persistent actor that could be addressed: it needs its state and events, as in "
+            f"{name} is no persistent actor that could be addressed: it needs its state, then its events, as in "
             f"class {name}(PersistentActor[State, Event1 | Event2])"
         )
     return declared
-
-
-def _not_gapless(stream: str, sequences: Sequence[int], after: int) -> JournalCorrupt:
-    before, sequence = next(
-        (before, sequence)
-        for before, sequence in zip((after, *sequences), sequences, strict=False)
-        if sequence != before + 1
-    )
-    return JournalCorrupt(f"{stream} has event {sequence} after event {before}: events are missing or doubled")
 
 
 def state_and_events(cls: type[Any], base: type[Any]) -> tuple[type[State], tuple[type[Event], ...]] | None:

@@ -47,6 +47,7 @@ __all__ = ["Entity"]
 
 _CALLS_AT_ONCE: Final = 100
 """The number of calls that have waited and are handled before others get a turn of the loop."""
+_KEPT: Final = "it is kept: actorkit messages list"
 _log = structlog.get_logger("actorkit.persistence")
 
 
@@ -271,6 +272,8 @@ class Entity:
         self.services.counters.rejected += 1
         call, append = decision.call, None
         if decision.settles is not None:
+            self.services.counters.messages_refused += 1
+            _log.warning("entity.message_refused", sender=decision.settles.sender, why=str(refusal), hint=_KEPT)
             settles = replace(decision.settles, refusal=encode_rejection(b"", refusal))
             append = self._append(Decision(self, call, decision.time_us, settles), None)
         elif call.key is not None and refusal.remembered:

@@ -35,7 +35,7 @@ class Answer(msgspec.Struct, eq=False):
     append: Append | None = None
     """The append that has to be stored first; ``None``: the answer rests on memory."""
     durable: bool = True
-    """True if no append of its own is still under way."""
+    """True if it has no append, or that is stored."""
     is_last: bool = True
     """False for a message that is not the last of those that came together: they are answered with that one."""
     lost: bool = False

@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -35,15 +36,6 @@ class Past(msgspec.Struct, Generic[S], frozen=True):
     """The time of that event, in microseconds since 1970 UTC; 0: none."""
 
 
-class _PastEntity:
-    """Stands in for a live entity, so that the actor's methods that only look at the state work on a past one."""
-
-    def __init__(self, pid: PersistenceId, state: Any, sequence: int) -> None:
-        self.pid = pid
-        self.state = state
-        self.sequence = sequence
-
-
 async def read_past(
     store: Store,
     entity_type: EntityType,
@@ -64,7 +56,8 @@ async def read_past(
     if version is not None and recovery.sequence < version:
         raise VersionNotReached(stream, version, recovery.sequence)
     actor = entity_type.cls()
-    actor.attach(_PastEntity(PersistenceId.parse(stream), recovery.state, recovery.sequence))
+    # It stands in for a live entity: enough for methods that only look at the state.
+    actor.attach(SimpleNamespace(pid=PersistenceId.parse(stream), state=recovery.state, sequence=recovery.sequence))
     return Past(recovery.state, recovery.sequence, recovery.time_us), actor
 
 

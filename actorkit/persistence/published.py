@@ -44,6 +44,12 @@ class Published(Generic[A, R]):
     """The mark that ``@published`` leaves in the class: a function of the state whose value the read model holds."""
 
     def __init__(self, function: Callable[[Any], Any], *, version: int = 1, indexes: Sequence[Index] = ()) -> None:
+        if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
+            raise DeclarationError(f"{function!r} is published: it must be a plain method, which is not async")
+        if any(each.default is each.empty for each in list(inspect.signature(function).parameters.values())[1:]):
+            raise DeclarationError(f"{function.__qualname__} is published, so nobody gives it arguments: it takes none")
+        if not isinstance(indexes, Sequence) or not all(isinstance(index, Index) for index in indexes):
+            raise DeclarationError(f"{function.__qualname__} needs indexes=[by('region'), ...], not {indexes!r}")
         if not 1 <= version <= _VERSION_MAX:
             raise DeclarationError(
                 f"the version of what {function.__name__} publishes is 1 to {_VERSION_MAX}, not {version}"
@@ -56,7 +62,7 @@ class Published(Generic[A, R]):
         """The declared type of the value, without ``None``; known once the class has been defined."""
         self.indexed = NOTHING_INDEXED
         """The fields by which the read model finds entries; known once the class has been defined."""
-        self._indexes = indexes
+        self._indexes = tuple(indexes)
         self._encoding: Encoding
         self.__doc__ = function.__doc__
 
@@ -138,13 +144,11 @@ def published(
     at all of them: ``by("region")``, ``by_range("price")``, ``by_window("starts_at", "ends_at")``.
     """
     if function is None:
-        return partial(Published[Any, Any], version=version, indexes=tuple(indexes))
-    return Published[Any, Any](function, version=version, indexes=tuple(indexes))
+        return partial(Published[Any, Any], version=version, indexes=indexes)
+    return Published[Any, Any](function, version=version, indexes=indexes)
 
 
 def _declared_type(where: str, function: Callable[..., Any], namespace: Mapping[str, Any]) -> Any:
-    if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
-        raise DeclarationError(f"{where} is published: it must be a plain method, which is not async")
     hints = hints_of(where, function, namespace)
     if "return" not in hints:
         raise DeclarationError(f"{where} does not say what it publishes: annotate it, as in -> int | None")

@@ -24,11 +24,11 @@ __all__ = ["Counters", "EntityServices", "ShardOwnership"]
 
 
 class ShardOwnership(Protocol):
-    """The activation of the shard that an entity belongs to."""
+    """The shard that an entity belongs to."""
 
     number: int
     epoch: int
-    """The epoch of this activation; grows when the owner raises it itself."""
+    """The epoch under which it is owned; grows when the owner raises it itself."""
     tenure: int
     """The epoch since which nobody else can have owned it."""
     direct: bool
@@ -54,6 +54,7 @@ class Counters(msgspec.Struct, gc=False):
     commands: int = 0
     queries: int = 0
     rejected: int = 0
+    messages_refused: int = 0
     deduplicated: int = 0
     handler_failures: int = 0
     settlements: int = 0

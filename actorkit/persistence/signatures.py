@@ -128,7 +128,9 @@ class Signature:
         try:
             bound = self._struct(**named)
         except TypeError as error:
-            raise TypeError(f"{self.where}: {error}") from None
+            options = sorted(kwargs.keys() & {"idempotency_key", "deadline_s"} - {*self._names})
+            hint = f"; write {self.name}.options({options[0]}=...)(...)" if options else ""
+            raise TypeError(f"{self.where}: {error}{hint}") from None
         values = msgspec.structs.astuple(bound)
         if are_plain(values, self._plain):
             return values

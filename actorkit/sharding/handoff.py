@@ -1,11 +1,11 @@
 """Hand-off: which of the shards that are owned here, and belong elsewhere, go now.
 
-Such a shard is *drained*: no more calls are begun, and those that were are stored and answered, which takes one commit.
-Then its lease is *released*, and the next owner is told, who acquires it at once and says so. Only so many shards move
-at a time, so that a node that joins or leaves does not stop the others' work.
+Such a shard is *drained*: its entities get no more calls, and what they have decided is stored and answered, which
+takes one commit, and is waited for until ``handoff_drain_s``. Then its lease is *released*, and the next owner is told,
+who acquires it at once. Only so many shards move at a time, so that a node that joins or leaves stops nobody's work.
 
-Nothing here remembers what has happened: each look compares what is owned with where it belongs. So a placement may
-change, and a lease be lost, at any step. Pure: time comes in, the shards to release go out.
+Each look compares what is owned with where it belongs. So a placement may change, and a lease be lost, at any step.
+Pure: time comes in, the shards to release go out.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ class ShardingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The longest wait before a shard that another node owns is asked for again; it may be released early."""
 
     buffer_max_calls: int = 10_000
-    """Calls that wait for one shard which is not ready, or for its entities to come into memory; one more is answered
-    ``Overloaded``, or makes another one be that would have to wait longer."""
+    """Calls that wait for one shard which is not ready, or for its entities to come into memory; beyond that, the one
+    that would have to wait longest is answered ``Overloaded``."""
 
     calls_max: int = 100_000
     """Calls of one region that wait: for their shard to have an owner that takes them, or for the answer of another

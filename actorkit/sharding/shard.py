@@ -35,13 +35,13 @@ class Shard:
         self.ready = False
         """True if it is owned; not while its epoch is being raised."""
         self.draining = False
-        """True during a hand-off: what was begun comes to its end, and no more is begun."""
+        """True during a hand-off: its entities get no more calls."""
         self.direct = False
         """True if its entities take calls: it is ready, and not draining."""
         self.doubtful = False
         """True after its epoch was raised, while its entities may not know yet which of their appends are stored."""
         self.owner: str | None = None
-        """The other node that has said last that it owns the shard; ``None``: it is gone, or was followed by us."""
+        """The other node that has said last that it owns the shard; ``None``: it is gone, or we came later."""
         self.owner_tenure = 0
         """The newest tenure that is known of any node."""
         self.refuses = False

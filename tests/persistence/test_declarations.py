@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, date, datetime
 from typing import Any, cast
 
@@ -17,6 +17,7 @@ from actorkit import (
     State,
     added,
     applies,
+    by,
     command,
     downcasts,
     field,
@@ -242,6 +243,20 @@ def test_what_cannot_be_published_is_refused() -> None:
             @published
             async def shown(self) -> int:
                 return 1
+
+
+@pytest.mark.parametrize(
+    ("declare", "error"),
+    [
+        (lambda: published(2), "must be a plain method"),  # type: ignore[call-overload]
+        (lambda: published(lambda self, x: x), "it takes none"),  # type: ignore[call-overload]
+        (lambda: published(indexes=["n"])(lambda self: 1), "needs indexes="),  # type: ignore[list-item]
+        (lambda: published(indexes=by("n"))(lambda self: 1), "needs indexes="),  # type: ignore[call-overload]
+    ],
+)
+def test_published_says_how_it_is_used(declare: Callable[[], object], error: str) -> None:
+    with pytest.raises(DeclarationError, match=error):
+        declare()
 
 
 @pytest.mark.parametrize("version", [0, 65_536])

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from actorkit import HandlerFailed, Overloaded, PersistentActor, command, query
+from actorkit import HandlerFailed, Overloaded, PersistentActor, Rejected, command, query
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import ANY, Append, Appended, AppendResult, Reminder, Sending
 from actorkit.persistence.records import decode_outcome, decode_stored_call
@@ -155,6 +155,11 @@ def unused(self: Any) -> None:
     self.get(Account, "a").put(1)
 
 
+def refuse_if(condition: object) -> None:
+    if condition:
+        raise Rejected("a call is no answer, so this must not be what the caller hears")
+
+
 def unused_own(self: Any) -> None:
     self.step()
 
@@ -182,6 +187,10 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
     ("does", "error"),
     [
         (lambda self: self.send(self.get(Account, "a").balance()), "changes nothing"),
+        (lambda self: refuse_if(self.steps()), "cannot wait for its answer: what two handlers share"),
+        (lambda self: refuse_if(self.step()), "is a call and not its answer"),
+        (lambda self: self.emit(Step), "emits <class"),
+        (lambda self: self.get(Account, "a").put(1, idempotency_key="k"), "put.options(idempotency_key=...)"),
         (lambda self: self.send(self.get(Account, "a").put.options(idempotency_key="k")(1)), "takes no key"),
         (lambda self: self.send(self.get(Account, "a").put.options(deadline_s=1)(1)), "no deadline"),
         (lambda self: self.send(self.get(Account, "a").put), "expected the call of a command"),

@@ -11,6 +11,7 @@ from itertools import pairwise
 from typing import Any, ClassVar
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import (
     ActorSystem,
@@ -297,8 +298,11 @@ async def test_a_refused_message_is_listed_and_does_not_hold_up_the_next(
     nodes: Nodes, journal: ScriptedJournal
 ) -> None:
     system = await nodes.start(journal)
-    await system.get(Parrot, "a").tell("b", ["1", "nonsense", "2"])
-    await hears(system, "b", ["a: 1", "a: 2"])
+    with capture_logs() as lines:
+        await system.get(Parrot, "a").tell("b", ["1", "nonsense", "2"])
+        await hears(system, "b", ["a: 1", "a: 2"])
+    [line] = [line for line in lines if line["event"] == "entity.message_refused"]
+    assert (line["sender"], system.counters.messages_refused) == ("courier.parrot/a", 1)
     [refused] = await system.store.read_refused(after=0, limit=10)
     assert (refused.sender, refused.target) == ("courier.parrot/a", "courier.parrot/b")
     assert b"that makes no sense" in refused.refusal
