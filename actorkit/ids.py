@@ -19,7 +19,7 @@ ShardId = NewType("ShardId", int)
 """0 to shards - 1."""
 
 Epoch = NewType("Epoch", int)
-"""Counts the activations of one shard, from 1; only ever grows. 0: never activated."""
+"""Counts how often one shard was acquired, from 1; only ever grows. 0: never."""
 
 ActorPath = NewType("ActorPath", str)
 """The place of an actor in its system's tree, as in ``/orders/worker-3``; unique among the living."""

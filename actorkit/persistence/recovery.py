@@ -56,7 +56,6 @@ async def recover(
     Raises ``EventError`` for an event that cannot be used, ``JournalCorrupt`` for a gap, and what reading raises.
     """
     recovery = await _start(store, entity_type, stream, max_sequence, max_time_us)
-
     ahead: dict[int, asyncio.Task[EventPage]] = {}
     """Reads that are under way, by the sequence after which they begin."""
 

@@ -1,6 +1,6 @@
 """Catalog: what this node has of each shard: all values, the newest document, and how old they may be.
 
-A document belongs to one activation of a shard, and its writer begins it with all that the shard's log has shown up to
+A document belongs to one tenure of a shard, and its writer begins it with all that the shard's log has shown up to
 then. Hence the document of a higher epoch holds all that lower ones did, and these are dropped. Values have stamps, of
 which the greatest counts, so it does not matter in which order and how often they come, and from whom.
 

@@ -1,6 +1,6 @@
-"""Documents: what one activation of a shard publishes, and how others come to know it.
+"""Documents: what one tenure of a shard publishes, and how others come to know it.
 
-A document belongs to one activation of a shard (its epoch), so it has exactly one writer for ever. That is what makes
+A document belongs to one tenure of a shard (its epoch), so it has exactly one writer for ever. That is what makes
 pycrdt safe to use as a map: of concurrent writes of one key it would keep that of the higher client id, whatever the
 stamps are; here there are none. (Shapiro et al., "Conflict-free Replicated Data Types", 2011; the documents are Yjs's.)
 

@@ -101,9 +101,9 @@ class Region:
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._loop.time() < until_s and (len(self._deadlines) or not self.memory.all_idle):
             await asyncio.sleep(_POLL_S)
-        for call in self._deadlines.pending():
-            if isinstance(call, Call):
-                call.expire("its node has stopped")
+        for pending in self._deadlines.pending():
+            if isinstance(pending, Call):
+                pending.expire("its node has stopped")
         self.memory.close()
         for task in self._tasks:
             task.cancel()
