@@ -160,7 +160,12 @@ async def test_what_an_owner_committed_and_told_nobody_its_successor_reads_from_
         for system in staying:
             await until(partial(all_show, system, 1))
         # From now on nothing is heard of what is published there; sharding goes on.
-        monkeypatch.setattr(leaving.clustering.remoting, "send", lambda *message, **how: False)
+        send = leaving.clustering.remoting.send
+
+        def send_others(address: str, message: Any, *fill: float, **how: bool) -> bool:
+            return not message.__module__.startswith("actorkit.readmodel") and send(address, message, *fill, **how)
+
+        monkeypatch.setattr(leaving.clustering.remoting, "send", send_others)
         for number in range(20):
             await leaving.get(Purse, f"p{number}").put(1)
         await leaving.leave()

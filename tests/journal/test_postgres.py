@@ -280,6 +280,8 @@ async def test_reading_costs_what_is_asked_for_and_not_what_there_is(postgres: P
 
         async def rows_read() -> int:
             await journal._rest.read("SELECT pg_stat_force_next_flush()")
+            # Else what the inserts have read may come to be counted later.
+            await beside.execute("SELECT pg_stat_force_next_flush()")
             by_index = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1"
             by_table = "SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = $1"
             return int(await beside.fetchval(f"SELECT ({by_index}) + ({by_table})", schema))
