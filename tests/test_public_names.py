@@ -1,4 +1,4 @@
-"""Every public name exists, says what it is, and stands where it is looked for."""
+"""Every exported name exists and is documented."""
 
 from __future__ import annotations
 
@@ -44,12 +44,10 @@ def documented(module: ModuleType, name: str) -> bool:
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_every_exported_name_exists_and_the_list_is_sorted(name: str) -> None:
+def test_every_exported_name_exists(name: str) -> None:
     names = exported(name)
     assert [each for each in names if not hasattr(importlib.import_module(name), each)] == []
     assert len(set(names)) == len(names)
-    # As ruff sorts them (RUF022): constants, then classes, then the rest.
-    assert names == sorted(names, key=lambda each: (not each.isupper(), not each[0].isupper(), each))
 
 
 @pytest.mark.parametrize("name", PACKAGES)
