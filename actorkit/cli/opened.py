@@ -6,13 +6,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from typing import Any
 
 import click
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.progress import MofNCompleteColumn, Progress, TaskID
 from rich.table import Column, Table
 
 from actorkit import logs
+from actorkit._util.terminal import printable
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.urls import journal_from_url
 
@@ -42,9 +44,16 @@ journal_option = click.option(
 as_json = click.option("--json", "as_json", is_flag=True, help="For programs: JSON instead of a table.")
 
 
+class _TextTable(Table):
+    """A table that escapes control characters in its cells."""
+
+    def add_row(self, *renderables: RenderableType | None, **options: Any) -> None:
+        super().add_row(*(printable(cell) if isinstance(cell, str) else cell for cell in renderables), **options)
+
+
 def table_of(*columns: str) -> Table:
-    """Makes a table that wraps long cells instead of cutting them: people copy ids from it, and read reasons."""
-    return Table(*(Column(name, overflow="fold") for name in columns))
+    """Makes a table for users' text. It escapes control characters, and wraps long cells so that ids can be copied."""
+    return _TextTable(*(Column(name, overflow="fold") for name in columns))
 
 
 def tables_console() -> Console:
