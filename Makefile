@@ -11,7 +11,7 @@ PYTHON ?= $(firstword $(foreach python,$(CANDIDATES),$(shell $(python) -c '$(CAP
 
 VENV ?= .venv
 BIN := $(VENV)/bin
-# In which versions everything is installed here; with an empty file it is the newest.
+# The dependency versions to install. An empty file installs the newest.
 LOCK ?= requirements.lock
 OLDEST_PYTHON ?= python3.11
 NODES ?= 3
@@ -19,6 +19,10 @@ BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
 WORKERS ?= 2
 PYTEST_ARGS ?=
+# The seed of `make test-long`: a fresh one, unless you pass one to repeat a run.
+ifndef SEED
+SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
+endif
 BENCH_ARGS ?=
 SEEDS ?= 2000
 SIMULATE_ARGS ?=
@@ -29,21 +33,32 @@ LAST := $(shell expr $(BASE_HTTP) + $(NODES) - 1)
 EMPTY :=
 COMMA := ,
 URLS := $(subst $(EMPTY) $(EMPTY),$(COMMA),$(foreach port,$(shell seq $(FIRST) $(LAST)),http://127.0.0.1:$(port)))
-LINTED := actorkit examples tests bench pytest_actorkit.py
+LINTED := actorkit examples tests bench .ci pytest_actorkit.py
+PYTEST := -m pytest -n $(WORKERS) --dist worksteal
+LONG := test-seeds nemesis test-newest test-lowest coverage
 
-.PHONY: help run test simulate nemesis check bench plots format lock clean
+# Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
+unexport PYTHONDONTWRITEBYTECODE
+
+.PHONY: help run test test-slow test-long $(LONG) simulate check bench plots format lock clean
 
 help:
-	@echo 'make run      start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
-	@echo 'make test     run all tests (PYTEST_ARGS="-k gate" for some of them)'
-	@echo 'make simulate SEEDS=100000   search so many seeds on all cores (SIMULATE_ARGS="--first 7" for certain ones)'
-	@echo 'make nemesis MINUTES=60      real bookings into real processes that are killed, paused, cut off, restarted; then the verdict'
-	@echo 'make check    ruff, mypy --strict, pyright and the layering test'
-	@echo 'make bench    measure each figure against its floor (BENCH_ARGS="latency recovery" for some)'
-	@echo 'make plots    draw the pictures of docs/analytics.md anew, from a replay of all bookings'
-	@echo 'make format   let ruff format and mend what it can'
-	@echo 'make lock     write the newest versions of all dependencies into $(LOCK)'
-	@echo 'make clean    remove the environment, caches and build results (journals stay)'
+	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
+	@echo 'make check        run ruff, mypy, pyright and import-linter'
+	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
+	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
+	@echo 'make test-long    run the next five targets'
+	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
+	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
+	@echo 'make test-newest  run the fast and slow tests with the newest dependency versions'
+	@echo 'make test-lowest  run the fast and slow tests with the lowest versions that pyproject.toml allows'
+	@echo 'make coverage     report line and branch coverage per package'
+	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
+	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
+	@echo 'make plots        redraw the pictures of docs/analytics.md from a replay of all bookings'
+	@echo 'make format       format the code and apply the fixes that ruff offers'
+	@echo 'make lock         write the newest versions of all dependencies into $(LOCK)'
+	@echo 'make clean        remove the environment, caches and build results (journals stay)'
 	@echo
 	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.11 or newer) VENV=$(VENV) NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL)'
 
@@ -65,10 +80,39 @@ run: $(VENV)/.ready-to-run
 	@echo
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
+# CONTRIBUTING.md describes the three tiers. PYTHONHASHSEED fixes the iteration order of sets.
 test: $(VENV)/.ready-to-develop
-	@# Else each process that a test starts compiles them anew, where PYTHONDONTWRITEBYTECODE is set.
-	$(BIN)/python -m compileall -q actorkit examples
-	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' $(PYTEST_ARGS)
+
+test-slow: $(VENV)/.ready-to-develop
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'slow and not long' $(PYTEST_ARGS)
+
+test-long:
+	$(MAKE) --keep-going SEED=$(SEED) $(LONG)
+
+test-seeds: $(VENV)/.ready-to-develop
+	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m 'long or randomized' \
+		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+
+# Each gets a new environment, because pip keeps any installed version that satisfies the constraints.
+test-newest test-lowest: test-%: $(VENV)/.ready-to-develop
+	rm -rf build/$*
+	mkdir -p build/$*
+	$(BIN)/python -m tests.constraints $* >build/$*/constraints.txt
+	$(MAKE) VENV=build/$*/venv LOCK=build/$*/constraints.txt PYTHON=$(BIN)/python build/$*/venv/.ready-to-develop
+	@echo 'Versions that differ from $(LOCK):'
+	@build/$*/venv/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
+	build/$*/venv/bin/python $(PYTEST) -m 'not long' $(PYTEST_ARGS)
+
+# Tracing slows the tests down, so they get more time. The report is printed even if a test fails.
+coverage: export COVERAGE_FILE := $(abspath build/coverage/data)
+coverage: $(VENV)/.ready-to-develop
+	rm -rf build/coverage
+	mkdir -p build/coverage
+	$(BIN)/python -m coverage run $(PYTEST) -m 'not long' --timeout 600 $(PYTEST_ARGS); status=$$?; \
+		$(BIN)/python -m coverage combine --quiet && \
+		$(BIN)/python -m coverage json --quiet -o build/coverage/report.json && \
+		$(BIN)/python -m tests.coverage_report build/coverage/report.json && exit $$status
 
 # A failing run is made smaller and kept where the tests of seeds run it again.
 simulate: $(VENV)/.ready-to-develop
@@ -85,7 +129,6 @@ check: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff format --check $(LINTED)
 	$(BIN)/python -m mypy
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
-	$(BIN)/python -m pytest -q tests/test_layering.py tests/test_public_names.py
 
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)
@@ -108,7 +151,7 @@ lock:
 	rm -rf build/lock
 
 clean:
-	rm -rf $(VENV) build dist bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) build dist bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	find actorkit examples tests bench -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(BIN)/python:

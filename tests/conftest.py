@@ -1,4 +1,4 @@
-"""What holds for all tests."""
+"""Settings and fixtures for all tests. CONTRIBUTING.md describes the tiers."""
 
 from __future__ import annotations
 
@@ -8,14 +8,30 @@ from typing import Any
 
 import pytest
 import structlog
-from hypothesis import settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from actorkit import PersistentActor
 from tests.postgres import PostgresServer, running_server
 
-# How long an example takes depends on what else the machine does, and says nothing of the code.
-settings.register_profile("patient", deadline=None)
-settings.load_profile("patient")
+# No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
+# depend on earlier runs.
+_PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], database=None, print_blob=True)
+settings.register_profile("pinned", _PATIENT, derandomize=True)
+settings.register_profile("fresh", _PATIENT, derandomize=False)
+settings.load_profile("pinned")
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
+            item.add_marker("randomized")
+
+
+def pytest_collection_finish() -> None:
+    """Keeps the imported modules and collected tests out of garbage collections, which then take milliseconds."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

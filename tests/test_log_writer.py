@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import structlog
 
 from actorkit import logs
@@ -58,10 +59,10 @@ def test_what_was_written_before_the_end_is_there(tmp_path: Path) -> None:
         assert ended.stderr.count("a child") == ("fork" in end)
 
 
-def test_configuring_again_keeps_the_order(capfd: object) -> None:
-    logs.configure(json=True)
-    structlog.get_logger().info("one")
-    logs.configure(json=True)
-    structlog.get_logger().info("two")
+def test_configuring_again_keeps_the_order(capfd: pytest.CaptureFixture[str]) -> None:
+    for number in range(200):
+        if number % 20 == 0:
+            logs.configure(json=True)
+        structlog.get_logger().info("line", number=number)
     logs.drain()
-    structlog.reset_defaults()
+    assert [json.loads(line)["number"] for line in capfd.readouterr().err.splitlines()] == list(range(200))

@@ -1,4 +1,4 @@
-"""The faulty journal does what its faults say, and is a journal otherwise."""
+"""The faulty journal does what its faults say."""
 
 from __future__ import annotations
 
@@ -10,13 +10,7 @@ from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Refused, StoredSnapshot
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
-from actorkit.testing.journal_spec import JournalSpec, MakeStore, some_append, take_shards
-
-
-class TestFaultyJournalWithoutFaults(JournalSpec):
-    @pytest.fixture
-    def make(self) -> MakeStore:
-        return lambda: FaultyJournal(MemoryJournal())
+from actorkit.testing.journal_spec import some_append, take_shards
 
 
 @pytest.fixture

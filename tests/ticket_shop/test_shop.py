@@ -97,7 +97,8 @@ async def test_a_large_order_goes_on_when_what_it_is_has_been_approved(shop: Sho
     assert await shop.cancel("o-1") == 409
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="platform: no Chromium")
+@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not on the PATH")
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_the_page_lists_orders_and_how_far_they_are(tmp_path: Path) -> None:
     async with shop_process(tmp_path) as shop:
