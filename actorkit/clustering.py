@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from actorkit.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, ConnectionFailed, JournalFailed

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol, TextIO, cast
 
 import structlog
 
-from actorkit.log_writer import LogWriter
+from actorkit._util.log_writer import LogWriter
 
 __all__ = ["InProgress", "add_context", "configure", "current", "drain", "here", "logger"]
 

@@ -15,10 +15,11 @@ from typing import Any, Self, TypeVar, cast, overload
 import structlog
 
 from actorkit import logs
+from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
+from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
-from actorkit.clock import Clock, Randomness, SystemClock, SystemRandomness
 from actorkit.cluster.member import Member
 from actorkit.clustering import Clustering
 from actorkit.config import SystemSettings
@@ -27,8 +28,9 @@ from actorkit.ids import NodeId, PersistenceId
 from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
-from actorkit.loops import check_loop
 from actorkit.operations.port import OperationsPort
+from actorkit.outbox.inbox import Inbox
+from actorkit.outbox.relay import Relay
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType
@@ -42,8 +44,6 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
-from actorkit.sharding.courier import Courier
-from actorkit.sharding.inbox import Inbox
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.ends import Ends
@@ -152,7 +152,7 @@ class ActorSystem:
         self.region: Region
         self.snapshots: SnapshotWriter
         self.read_model: ReadModel
-        self.courier: Courier
+        self.courier: Relay
         self._inbox: Inbox | None = None
         self.runner: Runner
         """The workflows that run here; for experts."""
@@ -258,7 +258,7 @@ class ActorSystem:
             served=self._served,
             evicted=lambda shard: self.runner.evicted(shard),
         )
-        self.courier = Courier(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
+        self.courier = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
         remoting = self.clustering.remoting
         listening = Listening(region, self.store, remoting)
         self._ends = Ends(region, remoting, listening)

@@ -23,7 +23,7 @@ import uvloop
 from actorkit.journal.protocols import Append, NewEvent
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_schema import connect
+from actorkit.journal.sqlite.schema import connect
 from actorkit.journal.writer import GroupCommit
 
 ROWS = int(os.environ.get("ROWS", "200000"))

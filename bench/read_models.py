@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import msgspec
 
-from actorkit.clock import SystemClock, SystemRandomness
+from actorkit._util.clock import SystemClock, SystemRandomness
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence import published

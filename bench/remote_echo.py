@@ -13,7 +13,7 @@ import structlog
 from aiohttp import web
 
 import actorkit
-from actorkit.clock import SystemRandomness
+from actorkit._util.clock import SystemRandomness
 from actorkit.ids import NodeId
 from actorkit.remoting import AiohttpTransport, Peer, Remoting
 

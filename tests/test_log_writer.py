@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from actorkit import logs
-from actorkit.log_writer import LogWriter
+from actorkit._util.log_writer import LogWriter
 
 
 def test_lines_arrive_in_order_once_somebody_reads() -> None:

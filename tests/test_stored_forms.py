@@ -36,7 +36,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import EventForm
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.known_forms import MODULE
-from actorkit.testing.journal_spec_kit import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 
 
 class Paid(Event, name="paid"):

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar
 
+from actorkit._util.clock import Clock, Randomness
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.actor.timers import Timers
-from actorkit.clock import Clock, Randomness
 from actorkit.ids import ActorPath
 
 __all__ = ["Actor", "ActorContext", "Signal", "Terminated"]

@@ -16,6 +16,8 @@ from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar
 
 from actorkit import logs
+from actorkit._util.clock import Clock, Randomness
+from actorkit._util.deadlines import Deadlines
 from actorkit.actor.actor import Actor, ActorContext, Terminated
 from actorkit.actor.dead_letters import DeadLetters, Reason
 from actorkit.actor.mailbox import NOTHING, Ask, Mailbox, StashFull
@@ -23,8 +25,6 @@ from actorkit.actor.ref import ActorRef
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.supervision import Directive, RestartHistory, Ruling, SupervisionStrategy, supervise
 from actorkit.actor.timers import Timers
-from actorkit.clock import Clock, Randomness
-from actorkit.deadlines import Deadlines
 from actorkit.errors import ConfigurationError, HandlerFailed, OutcomeUnknown, Rejected
 from actorkit.ids import ActorPath
 

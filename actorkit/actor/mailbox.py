@@ -14,13 +14,13 @@ from typing import Any, Final
 import msgspec
 
 from actorkit import logs
+from actorkit._util.deadlines import Bucket, Deadlines
+from actorkit._util.loops import check_loop
 from actorkit.actor.dead_letters import DeadLetters, Reason
 from actorkit.actor.settings import ActorSettings
 from actorkit.actor.timers import Timer
-from actorkit.deadlines import Bucket, Deadlines
 from actorkit.errors import ActorStopped, CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import ActorPath
-from actorkit.loops import check_loop
 
 __all__ = ["NOTHING", "Ask", "Mailbox", "StashFull"]
 

@@ -8,11 +8,11 @@ from threading import get_ident
 from typing import Any, Generic, TypeVar
 
 from actorkit import logs
+from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
 from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
 from actorkit.ids import ActorPath
-from actorkit.loops import elsewhere, running_loop
 
 __all__ = ["ActorRef"]
 

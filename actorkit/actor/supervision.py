@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
+from actorkit._util.backoff import backoff_s
+
 __all__ = ["Directive", "RestartHistory", "Ruling", "SupervisionStrategy", "by_type", "supervise"]
 
 
@@ -105,6 +107,6 @@ def supervise(
     if len(recent) >= strategy.restarts_max:
         return Ruling(strategy.exhausted, 0.0, RestartHistory(recent))
     # The exponent is bounded by the budget; ldexp-like overflow is cut before it can happen.
-    delay_s = min(strategy.backoff_max_s, strategy.backoff_min_s * 2.0 ** min(len(recent), 60))
+    delay_s = backoff_s(len(recent) + 1, strategy.backoff_min_s, strategy.backoff_max_s)
     spread = 1 + strategy.jitter * (2 * uniform - 1)
     return Ruling(Directive.RESTART, delay_s * spread, RestartHistory((*recent, now_s)))

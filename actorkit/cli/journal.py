@@ -24,8 +24,8 @@ from actorkit.cli.opened import (
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_backup import back_up
-from actorkit.journal.sqlite_backup import restore as put_back
+from actorkit.journal.sqlite.backup import back_up
+from actorkit.journal.sqlite.backup import restore as put_back
 from actorkit.journal.survey import Survey, survey
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.access import operator_token

@@ -14,7 +14,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
-from actorkit.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness
 from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.settings import ClusterSettings

@@ -14,10 +14,10 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
 from actorkit.journal.writer import GroupCommit
+from actorkit.outbox.relay import Relay
 from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.courier import Courier
 from actorkit.sharding.region import Region
 from actorkit.workflow.runner import Runner
 
@@ -77,7 +77,7 @@ class Measured(Protocol):
 
     region: Region
     writer: GroupCommit
-    courier: Courier
+    courier: Relay
     counters: Counters
     clustering: Clustering
     read_model: ReadModel
@@ -143,7 +143,7 @@ def _of_the_journal(writer: GroupCommit) -> Iterator[Metric]:
     yield _gauge("journal_commit_seconds", "How long the last commit took.", writer.commit_last_s)
 
 
-def _of_deliveries(courier: Courier, runner: Runner) -> Iterator[Metric]:
+def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
     yield _counter("messages_delivered", "Messages and reminders that were handled, or refused.", courier.delivered)
     yield _counter("messages_failed", "Deliveries that came to nothing, and are tried again.", courier.failed)
     yield _gauge("messages_under_way", "Deliveries that have no answer yet.", courier.under_way)

@@ -20,7 +20,7 @@ from actorkit.persistence.signatures import Signature
 if TYPE_CHECKING:
     import asyncio
 
-    from actorkit.deadlines import Bucket
+    from actorkit._util.deadlines import Bucket
 
 __all__ = ["NOWHERE", "NO_TRACE", "Call", "CallTarget", "Handler", "Kind", "Progress"]
 

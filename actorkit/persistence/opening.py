@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import structlog
 
+from actorkit._util.backoff import backoff_s
 from actorkit.errors import (
     CallError,
     EventError,
@@ -231,7 +232,7 @@ class Openings:
 
 
 async def _back_off(failures: int) -> None:
-    await asyncio.sleep(min(_BACKOFF_FIRST_S * 2.0 ** min(failures - 1, 10), _BACKOFF_MAX_S))
+    await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
 
 
 async def _valid_lease(entity: Entity) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from actorkit.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness
 from actorkit.errors import JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit

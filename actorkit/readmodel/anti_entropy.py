@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from actorkit.clock import Randomness
+from actorkit._util.clock import Randomness
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Update, Version

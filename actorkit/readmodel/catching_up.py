@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
+from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
@@ -96,16 +97,16 @@ class CatchingUp:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _read_all(self) -> None:
-        delay_s = _RETRY_FIRST_S
+        failures = 0
         try:
             while self.busy:
                 self._has_failed = False
                 await self._read_shards()
                 for stream, wish in list(self._streams.items()):
                     await self._try(self._read_entity(stream, wish))
-                if self._has_failed:
-                    await asyncio.sleep(delay_s)
-                delay_s = min(2 * delay_s, _RETRY_MAX_S) if self._has_failed else _RETRY_FIRST_S
+                failures = failures + 1 if self._has_failed else 0
+                if failures:
+                    await asyncio.sleep(backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
         except JournalFailed as error:
             self._fatal(error)
         finally:

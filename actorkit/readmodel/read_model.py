@@ -11,11 +11,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from actorkit.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness
+from actorkit._util.loops import check_loop
 from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
-from actorkit.loops import check_loop
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.readmodel.catching_up import CatchingUp

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 import structlog
 
-from actorkit.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness
 from actorkit.errors import JournalError, JournalFailed, WireError
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send

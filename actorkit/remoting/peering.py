@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
-from actorkit.clock import Randomness
+from actorkit._util.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState

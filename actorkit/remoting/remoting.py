@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import msgspec
 import structlog
 
-from actorkit.clock import Randomness
+from actorkit._util.clock import Randomness
 from actorkit.errors import ConfigurationError, DeclarationError, Overloaded
 from actorkit.ids import NodeId
 from actorkit.remoting.connection import RemotingCounters

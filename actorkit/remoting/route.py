@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum
 
+from actorkit._util.backoff import backoff_s
 from actorkit.remoting.outbox import Outbox
 from actorkit.remoting.settings import RemotingSettings
 
@@ -40,10 +41,8 @@ class Backoff:
 
     def failed(self) -> float:
         """One more failure: the seconds until the next attempt."""
-        # 2**30 times the shortest wait is beyond any maximum.
-        longest_s = min(self._max_s, self._min_s * (1 << min(self._failures, 30)))
         self._failures += 1
-        return longest_s * (1.0 - self._uniform() / 2)
+        return backoff_s(self._failures, self._min_s, self._max_s) * (1.0 - self._uniform() / 2)
 
     def succeeded(self) -> None:
         """Resets the count of failures."""

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 import structlog
 
+from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Acquired, Held, Store
@@ -167,7 +168,7 @@ class Leases:
 
     async def keep_acquiring(self) -> None:
         """Asks the store for the wanted shards whenever one may be free, for ever."""
-        delay_s = _BACKOFF_FIRST_S
+        failures = 0
         while True:
             wants_any = any(shard.wanted for shard in self.shards)
             with suppress(TimeoutError):
@@ -182,11 +183,11 @@ class Leases:
                 continue
             answers = await self._request(self._store.acquire(numbers, owner=owner), "leases.not_acquired")
             if answers is None:
-                await asyncio.sleep(delay_s)
-                delay_s = min(2 * delay_s, _BACKOFF_MAX_S)
+                failures += 1
+                await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
                 self._may_acquire.set()
             else:
-                delay_s = _BACKOFF_FIRST_S
+                failures = 0
                 await self._take(answers, owner)
 
     async def _take(self, answers: Sequence[Acquired | Held], owner: str) -> None:

@@ -13,12 +13,12 @@ from typing import Any, Final
 
 import structlog
 
+from actorkit._util.deadlines import Deadlines
+from actorkit._util.loops import elsewhere, running_loop
 from actorkit.cluster.cluster import Cluster
-from actorkit.deadlines import Deadlines
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
 from actorkit.logs import here
-from actorkit.loops import elsewhere, running_loop
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of

@@ -26,7 +26,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from actorkit.clock import Randomness
+from actorkit._util.clock import Randomness
 from actorkit.errors import CallError, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
 from actorkit.sharding.settings import ShardingSettings

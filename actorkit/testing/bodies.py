@@ -10,7 +10,7 @@ from sys import stdlib_module_names
 from types import FrameType
 from typing import Any, Final
 
-from actorkit.bare_loop import Reach
+from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
 from actorkit.workflow.body_loop import BodyLoop, body_loop
 

@@ -15,31 +15,20 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.protocols import (
-    Acquired,
     Append,
     AppendResult,
     Capabilities,
-    DuePage,
-    EventPage,
     Fenced,
-    Held,
-    Presence,
-    Recorded,
     Refused,
-    RefusedCall,
-    RunEntry,
-    Settlement,
-    ShardStatus,
     Store,
-    StoredForms,
     StoredSnapshot,
-    StreamStart,
 )
+from actorkit.testing.forwarding import ForwardingStore
 
 __all__ = ["BatchFault", "FaultyJournal", "Spoil"]
 
@@ -75,7 +64,7 @@ class Spoil:
 AppendFault: TypeAlias = BatchFault | Spoil | JournalError | None
 
 
-class FaultyJournal:
+class FaultyJournal(ForwardingStore):
     """A ``Store`` in front of another one. ``batches`` keeps what was appended, in the order it came."""
 
     def __init__(self, inner: Store) -> None:
@@ -192,132 +181,10 @@ class FaultyJournal:
             gate.cancel()
         await self.inner.close()
 
-    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
-        self._check("read_stream")
-        return await self.inner.read_stream(stream, after=after, limit=limit)
-
-    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
-        self._check("read_events")
-        return await self.inner.read_events(stream, after=after, limit=limit)
-
-    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        self._check("read_log")
-        return await self.inner.read_log(shard, after=after, limit=limit)
-
-    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
-        self._check("read_logs")
-        return await self.inner.read_logs(ranges)
-
-    async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
-        self._check("find_key")
-        return await self.inner.find_key(stream, key, since_us=since_us)
-
-    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
-        self._check("recent_keys")
-        return await self.inner.recent_keys(stream, since_us=since_us, limit=limit)
-
-    async def count_keys(self, stream: str, *, since_us: int) -> int:
-        self._check("count_keys")
-        return await self.inner.count_keys(stream, since_us=since_us)
-
-    async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
-        self._check("streams")
-        return await self.inner.streams(type, after=after, limit=limit)
-
-    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
-        self._check("read_starts")
-        return await self.inner.read_starts(streams, limit=limit)
-
-    async def read_due(
-        self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
-    ) -> DuePage:
-        self._check("read_due")
-        return await self.inner.read_due(shards, until_us=until_us, limit=limit, skip=skip)
-
-    async def unsettled(self, settlements: Sequence[Settlement]) -> list[bool]:
-        self._check("unsettled")
-        return await self.inner.unsettled(settlements)
-
-    async def read_refused(self, *, after: int, limit: int) -> list[RefusedCall]:
-        self._check("read_refused")
-        return await self.inner.read_refused(after=after, limit=limit)
-
-    async def retry_refused(self, id: int) -> bool:
-        self._check("retry_refused")
-        return await self.inner.retry_refused(id)
-
-    async def drop_refused(self, id: int) -> bool:
-        self._check("drop_refused")
-        return await self.inner.drop_refused(id)
-
-    async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
-        self._check("active_runs")
-        return await self.inner.active_runs(shards, after=after, limit=limit)
-
-    async def read_runs(
-        self,
-        type: str,
-        phase: str,
-        *,
-        step: str | None = None,
-        until_us: int | None = None,
-        after: tuple[str, int, str] | None = None,
-        limit: int,
-    ) -> list[RunEntry]:
-        self._check("read_runs")
-        return await self.inner.read_runs(type, phase, step=step, until_us=until_us, after=after, limit=limit)
-
-    async def count_runs(self) -> dict[tuple[str, str], int]:
-        self._check("count_runs")
-        return await self.inner.count_runs()
-
-    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
-        self._check("save_snapshot")
-        error = self.on_save_snapshot(snapshot) if self.on_save_snapshot is not None else None
-        if error is not None:
-            raise error
-        await self.inner.save_snapshot(snapshot, keep=keep)
-
-    async def load_snapshots(
-        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
-    ) -> list[StoredSnapshot]:
-        self._check("load_snapshots")
-        return await self.inner.load_snapshots(stream, max_sequence=max_sequence, max_time_us=max_time_us, limit=limit)
-
-    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
-        self._check("delete_snapshots")
-        return await self.inner.delete_snapshots(name, limit=limit)
-
-    async def announce(
-        self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
-    ) -> list[Presence]:
-        self._check("announce")
-        return await self.inner.announce(member, record, joins=joins, gone=gone)
-
-    async def depart(self, member: str) -> None:
-        self._check("depart")
-        await self.inner.depart(member)
-
-    async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
-        self._check("acquire")
-        return await self.inner.acquire(shards, owner=owner)
-
-    async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
-        self._check("release")
-        await self.inner.release(epochs, owner=owner)
-
-    async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
-        self._check("status")
-        return await self.inner.status(shards)
-
-    async def read_forms(self) -> StoredForms:
-        self._check("read_forms")
-        return await self.inner.read_forms()
-
-    async def enter_release(self, digest: str) -> int:
-        self._check("enter_release")
-        return await self.inner.enter_release(digest)
-
-    async def forget_forms(self, type: str, event: str | None = None) -> int:
-        self._check("forget_forms")
-        return await self.inner.forget_forms(type, event)
+    async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
+        self._check(method)
+        if method == "save_snapshot" and self.on_save_snapshot is not None:
+            error = self.on_save_snapshot(args[0])
+            if error is not None:
+                raise error
+        return await getattr(self.inner, method)(*args, **options)

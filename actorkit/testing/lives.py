@@ -18,10 +18,10 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from actorkit._util.loops import running_loop
 from actorkit.errors import SimulationStuck
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, AppendResult, NewEvent, RunNote
-from actorkit.loops import running_loop
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call

@@ -17,7 +17,7 @@ from heapq import heappop, heappush
 from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
 from zlib import crc32
 
-from actorkit.bare_loop import BareLoop, Reach
+from actorkit._util.bare_loop import BareLoop, Reach
 
 __all__ = ["BodyLoop", "body_loop"]
 

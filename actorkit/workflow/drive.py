@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit.clock import Clock
+from actorkit._util.clock import Clock
 from actorkit.errors import CallError, EventError, IdempotencyKeyReused, JournalError, Rejected, StepFailed
 from actorkit.ids import PersistenceId, Trace
 from actorkit.journal.protocols import Store

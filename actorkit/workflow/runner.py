@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit.clock import Clock
+from actorkit._util.clock import Clock
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Store

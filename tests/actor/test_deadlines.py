@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from actorkit.deadlines import Deadlines
+from actorkit._util.deadlines import Deadlines
 from actorkit.errors import SimulationStuck
 
 

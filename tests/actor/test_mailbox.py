@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from actorkit._util.clock import SystemClock
+from actorkit._util.deadlines import Deadlines
 from actorkit.actor import Actor, ActorRef, ActorRuntime, ActorSettings, DeadLetters, Reason
 from actorkit.actor.mailbox import Mailbox
-from actorkit.clock import SystemClock
-from actorkit.deadlines import Deadlines
 from actorkit.errors import ActorStopped, ConfigurationError, Overloaded, Unavailable
 from actorkit.ids import ActorPath
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit.clock import SystemRandomness
+from actorkit._util.clock import SystemRandomness
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalUnavailable

@@ -19,8 +19,8 @@ from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, Journ
 from actorkit.journal.protocols import Appended, AppendResult, Conflict, Fenced, Gone, Refused
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_frames import Receipt, receipt_of, results_of
-from actorkit.testing.journal_spec import JournalSpec, MakeStore, some_append, take_shards
+from actorkit.journal.sqlite.frames import Receipt, receipt_of, results_of
+from actorkit.testing.contract.journal import JournalSpec, MakeStore, some_append, take_shards
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals")
 
@@ -138,7 +138,7 @@ async def test_while_another_process_holds_the_file_it_says_that_nothing_was_sto
 async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal, file: Path) -> None:
     assert await journal.append([some_append(0)]) == [Appended(1)]
     patched = patched_process(
-        "from actorkit.journal import sqlite_append\n"
+        "from actorkit.journal.sqlite import append as sqlite_append\n"
         "insert, left = sqlite_append.insert_many, [1]\n"
         "def full(*arguments, **how):\n"
         "    if left and left.pop():\n"
@@ -158,7 +158,7 @@ async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal, file:
 async def test_a_sync_that_fails_there_fails_everything_here(journal: SqliteJournal) -> None:
     """P12: after a failed sync nothing is said any more, and the process must end."""
     patched = patched_process(
-        "from actorkit.journal import sqlite_connection\n"
+        "from actorkit.journal.sqlite import connection as sqlite_connection\n"
         "class Broken:\n"
         "    def __init__(self, db): self.db = db\n"
         "    def execute(self, statement, *parameters):\n"
@@ -184,7 +184,7 @@ async def test_a_sync_that_fails_there_fails_everything_here(journal: SqliteJour
 
 def patched_process(patch: str) -> list[str]:
     """The command of an append process in which something is made to fail."""
-    code = f"import sqlite3\n{patch}\nfrom actorkit.journal.sqlite_process_main import main\nmain()\n"
+    code = f"import sqlite3\n{patch}\nfrom actorkit.journal.sqlite.process_main import main\nmain()\n"
     return [sys.executable, "-c", code]
 
 

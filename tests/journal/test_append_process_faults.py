@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
-from actorkit.journal import sqlite_process
 from actorkit.journal.protocols import Appended
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import some_append
+from actorkit.journal.sqlite import process as sqlite_process
+from actorkit.testing.contract.journal import some_append
 from tests.journal.test_append_process import opened, patched_process, process_of, restart, sequences
 
 fcntl = pytest.importorskip("fcntl", reason="platform: the append process needs POSIX signals")
@@ -54,7 +54,7 @@ async def test_a_checkpoint_that_fails_after_the_answer_is_told_all_the_same(
 ) -> None:
     """P12: the batch was stored, but nothing may be stored or read after a failed sync."""
     patched = patched_process(
-        "from actorkit.journal import sqlite_checkpoint\n"
+        "from actorkit.journal.sqlite import checkpoint as sqlite_checkpoint\n"
         "def due(self, db):\n"
         f"    error = {failure}\n"
         "    error.sqlite_errorname = 'SQLITE_IOERR_FSYNC'\n"
@@ -89,7 +89,7 @@ async def test_what_a_batch_failed_with_counts_also_when_nobody_waits_for_it_any
 )
 async def test_nonsense_between_the_answers_ends_it(journal: SqliteJournal, nonsense: str) -> None:
     patched = patched_process(
-        "from actorkit.journal import sqlite_process_main\n"
+        "from actorkit.journal.sqlite import process_main as sqlite_process_main\n"
         "frame, answers = sqlite_process_main.frame, []\n"
         "def spoiled(value):\n"
         "    answers.append(value)\n"
@@ -135,7 +135,7 @@ async def test_what_waits_for_it_is_bounded(file: Path) -> None:
 async def test_what_it_said_before_it_ended_counts(journal: SqliteJournal) -> None:
     patched = patched_process(
         "import os\n"
-        "from actorkit.journal import sqlite_process_main\n"
+        "from actorkit.journal.sqlite import process_main as sqlite_process_main\n"
         "serve = sqlite_process_main._AppendServer.serve\n"
         "def last(self, batch, answer):\n"
         "    serve(self, batch, answer)\n"
@@ -185,7 +185,7 @@ async def test_modules_come_from_where_they_come_from_here(
 async def test_a_version_that_was_installed_meanwhile_is_not_given_batches_that_it_may_misread(file: Path) -> None:
     journal = SqliteJournal(file, settings=SqliteSettings(process_after_appends=0))
     journal._helper.command = patched_process(
-        "from actorkit.journal import sqlite_process_main\nsqlite_process_main.FORMAT = 'another'\n"
+        "from actorkit.journal.sqlite import process_main\nprocess_main.FORMAT = 'another'\n"
     )
     with pytest.raises(JournalUnavailable, match="another version"):
         await journal.open(4)

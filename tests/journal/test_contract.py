@@ -8,7 +8,7 @@ import pytest
 
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import JournalSpec, MakeStore
+from actorkit.testing.contract.journal import JournalSpec, MakeStore
 
 
 class TestMemoryJournal(JournalSpec):

@@ -14,7 +14,7 @@ from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailab
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
-from actorkit.testing.journal_spec import some_append, take_shards
+from actorkit.testing.contract.journal import some_append, take_shards
 from tests.postgres import PostgresServer
 
 SHARDS = 4

@@ -9,8 +9,8 @@ import pytest
 
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
-from actorkit.testing.journal_spec import MakeStore
+from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
+from actorkit.testing.contract.journal import MakeStore
 
 
 class TestSqliteCrashes(JournalCrashSpec):

@@ -41,7 +41,7 @@ from actorkit.journal.protocols import (
 )
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import take_shards
+from actorkit.testing.contract.journal import take_shards
 from tests.postgres import PostgresServer
 
 SHARDS = 3

@@ -15,12 +15,12 @@ import pytest
 
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.journal.postgres_schema import STEPS
+from actorkit.journal.postgres.migrations import STEPS
 from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Refused, Settlement, Store
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.urls import journal_from_url
-from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
-from actorkit.testing.journal_spec import MakeStore, some_append, take_shards
+from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
+from actorkit.testing.contract.journal import MakeStore, some_append, take_shards
 from tests.postgres import PostgresServer
 
 QUICK = PostgresSettings(answer_timeout_s=5.0, lock_timeout_s=1.5)
@@ -314,9 +314,9 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     schema = postgres.new_schema()
     # The earlier release has today's functions, and so needs their types; it has neither inbox nor runs.
     tables, inbox, runs, types = STEPS
-    monkeypatch.setattr("actorkit.journal.postgres.STEPS", (tables, types, inbox, runs))
+    monkeypatch.setattr("actorkit.journal.postgres.store.STEPS", (tables, types, inbox, runs))
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("actorkit.journal.postgres.STEPS", (tables, types))
+        earlier_release.setattr("actorkit.journal.postgres.store.STEPS", (tables, types))
         running = PostgresJournal(postgres.url, schema=schema)
         await running.open(4)
     await take_shards(running, [0], owner="me")
@@ -328,7 +328,7 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     assert await newer[0].last_posted() == 0
     await newer[0].close()
     assert await running.append([some_append(0)]) == [Appended(1)]
-    monkeypatch.setattr("actorkit.journal.postgres.STEPS", (tables, types))
+    monkeypatch.setattr("actorkit.journal.postgres.store.STEPS", (tables, types))
     for refused in (running.upgrade, lambda: running.open(None)):
         with pytest.raises(ConfigurationError, match="install the newer version"):
             await refused()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.testing.journal_spec import JournalSpec, MakeStore
+from actorkit.testing.contract.journal import JournalSpec, MakeStore
 from tests.postgres import PostgresServer
 
 

@@ -7,11 +7,11 @@ import pytest
 
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.journal.postgres_append import _APPEND_ONE
-from actorkit.journal.postgres_connections import Connections
-from actorkit.journal.postgres_schema import FUNCTIONS
-from actorkit.testing.journal_shared_spec import SharedSpec
-from actorkit.testing.journal_spec import take_shards
+from actorkit.journal.postgres.append import _APPEND_ONE
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.schema import FUNCTIONS
+from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
 from tests.postgres import PostgresServer
 
@@ -62,7 +62,7 @@ def leave_out_where_a_record_comes_alone(protection: str, monkeypatch: pytest.Mo
     assert _APPEND_ONE.count(protection) == 1
     # The parameter stays, with its type.
     without = _APPEND_ONE.replace(protection, f"{protection[-2:]}::bigint IS NOT NULL")
-    monkeypatch.setattr("actorkit.journal.postgres_append._APPEND_ONE", without)
+    monkeypatch.setattr("actorkit.journal.postgres.append._APPEND_ONE", without)
 
 
 async def test_without_the_head_a_record_that_comes_alone_leaves_a_gap(
@@ -97,7 +97,7 @@ async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_g
     protection = "greatest(shard.epoch + 1, (timeline() - 1) << 32)"
     assert FUNCTIONS.count(protection) == 1
     without = FUNCTIONS.replace(protection, "shard.epoch + 1")
-    monkeypatch.setattr("actorkit.journal.postgres.FUNCTIONS", without)
+    monkeypatch.setattr("actorkit.journal.postgres.store.FUNCTIONS", without)
     with pytest.raises(AssertionError):
         await failing.test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgres)
 

@@ -23,11 +23,13 @@ from actorkit.errors import (
     JournalUnavailable,
     NamespaceMismatch,
 )
-from actorkit.journal import sqlite_connection, sqlite_lock, sqlite_tables
 from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Held, Refused, StoredSnapshot
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import outcome_of, some_append, take_shards
+from actorkit.journal.sqlite import connection as sqlite_connection
+from actorkit.journal.sqlite import lock as sqlite_lock
+from actorkit.journal.sqlite import snapshots as sqlite_snapshots
+from actorkit.testing.contract.journal import outcome_of, some_append, take_shards
 
 SHARDS = 4
 ROOT = Path(__file__).parents[2]
@@ -157,7 +159,7 @@ WRITER = """
 import asyncio, sys
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.protocols import Acquired
-from actorkit.testing.journal_spec import some_append, take_shards
+from actorkit.testing.contract.journal import some_append, take_shards
 
 async def main():
     journal = SqliteJournal(sys.argv[1])
@@ -639,7 +641,7 @@ async def test_a_snapshot_is_in_the_transaction_that_is_waited_for_also_where_ta
     if begins_at_once is None:
         pytest.skip("platform: only Python 3.12 and later has tasks that begin at once")
     saved: list[int] = []
-    monkeypatch.setattr(sqlite_tables, "save_snapshots", lambda db, snapshots: saved.append(len(snapshots)))
+    monkeypatch.setattr(sqlite_snapshots, "save_snapshots", lambda db, snapshots: saved.append(len(snapshots)))
 
     async def at_once(body: Callable[[Any], None], *, pages: Callable[[], int]) -> None:
         body(None)

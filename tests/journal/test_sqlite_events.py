@@ -14,8 +14,8 @@ from actorkit.errors import JournalCorrupt
 from actorkit.journal.protocols import EventPage
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite_events import READ_EVENTS, page_of
-from actorkit.testing.journal_spec import some_append, take_shards
+from actorkit.journal.sqlite.events import READ_EVENTS, page_of
+from actorkit.testing.contract.journal import some_append, take_shards
 
 PAGE_MAX_BYTES = 1000
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actorkit.journal.sqlite_lock import FileLock
+from actorkit.journal.sqlite.lock import FileLock
 
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 
@@ -60,7 +60,7 @@ def test_a_forked_process_does_not_hold_the_lock_of_a_parent_that_has_died(tmp_p
     script = (
         "import os, sys\n"
         "from pathlib import Path\n"
-        "from actorkit.journal.sqlite_lock import FileLock\n"
+        "from actorkit.journal.sqlite.lock import FileLock\n"
         "lock = FileLock(Path(sys.argv[1]), gate_max_s=5)\n"
         "lock.open()\n"
         "with lock.held():\n"

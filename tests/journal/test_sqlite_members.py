@@ -14,17 +14,17 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from actorkit.journal import sqlite_members
 from actorkit.journal.protocols import Acquired, Held
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import take_shards
+from actorkit.journal.sqlite import members as sqlite_members
+from actorkit.testing.contract.journal import take_shards
 
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 
 MEMBER = """
 import asyncio, os, sys
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import take_shards
+from actorkit.testing.contract.journal import take_shards
 
 async def main():
     journal = SqliteJournal(sys.argv[1])

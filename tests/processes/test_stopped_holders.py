@@ -18,7 +18,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Appended
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.journal_spec import some_append, take_shards
+from actorkit.testing.contract.journal import some_append, take_shards
 from tests.processes.nodes import PROJECT
 
 BUSY_S = 0.5
@@ -26,7 +26,7 @@ BUSY_S = 0.5
 OTHER = """
 import fcntl, sqlite3, sys
 from pathlib import Path
-from actorkit.journal.sqlite_lock import FileLock
+from actorkit.journal.sqlite.lock import FileLock
 
 file, where = sys.argv[1:]
 lock = FileLock(Path(f"{file}-lock"), gate_max_s=60)

@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from actorkit.clock import SystemRandomness
+from actorkit._util.clock import SystemRandomness
 from actorkit.ids import NodeId
 from actorkit.remoting import AiohttpTransport, Peer, PeerEvent, Remoting, RemotingSettings, TlsContexts
 from actorkit.remoting.aiohttp_transport import PATH

@@ -22,7 +22,7 @@ from types import FrameType
 
 import pytest
 
-from actorkit.bare_loop import Reach
+from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
 
 

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from actorkit.journal.protocols import Store
-from actorkit.testing.journal_crash_spec import CrashStore, JournalCrashSpec
-from actorkit.testing.journal_spec import JournalSpec, MakeStore
+from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
+from actorkit.testing.contract.journal import JournalSpec, MakeStore
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection

@@ -9,7 +9,7 @@ import pytest
 
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
-from actorkit.testing.journal_spec import owing, some_append, take_shards
+from actorkit.testing.contract.journal import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
 from actorkit.testing.simulation.store import StoreConnection
 

@@ -30,7 +30,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any, NamedTuple, TypeAlias
 
-from actorkit.bare_loop import Reach
+from actorkit._util.bare_loop import Reach
 
 __all__ = ["Reached", "guarded"]
 

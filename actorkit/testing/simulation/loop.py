@@ -24,7 +24,7 @@ from heapq import heapify, heappop, heappush
 from struct import Struct
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
-from actorkit.bare_loop import BareLoop, Reach
+from actorkit._util.bare_loop import BareLoop, Reach
 from actorkit.errors import SimulationEscape, SimulationStuck
 from actorkit.testing.simulation.process import MachineClock, Process, ProcessState, ScheduledCall
 

@@ -30,7 +30,7 @@ class ProcessState(Enum):
 
 
 class MachineClock:
-    """The clocks of one machine, which all run at the same wrong rate. Implements ``actorkit.clock.Clock``.
+    """The clocks of one machine, which all run at the same wrong rate. Implements ``actorkit._util.clock.Clock``.
 
     Three clocks as on Linux: ``monotonic_s`` is what the loop's timers go by and stands still while the machine is
     suspended, ``lease_s`` goes on then, ``wall_us`` may be set to anything.

@@ -17,7 +17,7 @@ def stream(seed: int, name: str) -> random.Random:
 
 
 class SeededRandomness:
-    """Implements ``actorkit.clock.Randomness``."""
+    """Implements ``actorkit._util.clock.Randomness``."""
 
     def __init__(self, stream: random.Random) -> None:
         self._stream = stream

@@ -30,7 +30,7 @@ from typing import Any, TypeVar
 import structlog
 
 from actorkit import logs
-from actorkit.bare_loop import Reach
+from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.faults import FaultPlan
 from actorkit.testing.simulation.guards import guarded

@@ -1,0 +1,164 @@
+"""Events in PostgreSQL: the queries that read them, and the server function that stores a batch.
+
+Queries are planned once, perhaps when the tables were empty, so they leave no choice: what stands for each row of the
+arguments is a query of its own (``LATERAL`` with a limit, or one value), which finds its rows by an index. A join or
+``EXISTS`` might be answered by reading a whole table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
+
+__all__ = [
+    "COUNT_KEYS",
+    "FIND_KEY",
+    "FUNCTIONS",
+    "READ_EVENTS",
+    "READ_LOG",
+    "READ_LOGS",
+    "READ_STARTS",
+    "READ_STREAM",
+    "RECENT_KEYS",
+    "STREAMS",
+    "events_of",
+    "recorded",
+    "starts_of",
+]
+
+
+_RECORD = """
+    SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
+    FROM record JOIN stream ON stream.id = record.stream"""
+_STREAM = "record.stream = (SELECT id FROM stream WHERE name = $1)"
+_KEYED = f"{_STREAM} AND key IS NOT NULL AND time_us >= $2"
+READ_STREAM: Final = f"{_RECORD} WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3"
+READ_LOG: Final = f"{_RECORD} WHERE log > $1 AND log <= $2 ORDER BY log LIMIT $3"
+READ_LOGS: Final = f"""
+    SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(first, last) CROSS JOIN LATERAL (
+        {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
+    ORDER BY found.log"""  # noqa: S608 - our own constants
+"""Reads ranges of the logs. Without the ``LIMIT`` the planner would expect most of the table."""
+FIND_KEY: Final = f"SELECT * FROM ({_RECORD} WHERE {_KEYED} AND key = $3 OFFSET 0) AS found ORDER BY log DESC LIMIT 1"  # noqa: S608
+RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
+COUNT_KEYS: Final = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
+STREAMS: Final = "SELECT name FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"
+
+READ_EVENTS: Final = f"""
+    SELECT sequence, type, version, payload, time_us, (SELECT max(sequence) FROM record WHERE {_STREAM}) FROM (
+        SELECT *, sum(octet_length(payload)) OVER before AS bytes, row_number() OVER before AS n
+        FROM (SELECT * FROM record WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3) AS first
+        WINDOW before AS (ORDER BY sequence)) AS page
+    WHERE bytes <= $4 OR n = 1 ORDER BY sequence"""  # noqa: S608 - our own constants
+
+READ_STARTS: Final = """
+    SELECT wanted.n, wanted.snapshot, (SELECT true FROM record WHERE stream = known.id AND key IS NOT NULL LIMIT 1),
+        coalesce((SELECT max(sequence) FROM record WHERE stream = known.id), 0) AS head,
+        event.sequence, event.type, event.version,
+        CASE WHEN sum(octet_length(payload)) OVER (ORDER BY wanted.n, event.sequence) <= $3 THEN payload END,
+        event.time_us
+    FROM (SELECT *, (SELECT true FROM snapshot WHERE stream = name LIMIT 1) AS snapshot
+        FROM unnest($1::bytea[]) WITH ORDINALITY AS each(name, n)) AS wanted
+    CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = wanted.name LIMIT 1) AS known
+    LEFT JOIN LATERAL (
+        SELECT * FROM record WHERE stream = known.id AND sequence > 0 AND wanted.snapshot IS NULL
+        ORDER BY sequence LIMIT $2) AS event ON true
+    ORDER BY wanted.n, event.sequence"""
+"""The first events of many streams; those that do not fit into $3 bytes come without their payload."""
+
+
+FUNCTIONS: Final = """
+-- Stores a batch as its client has worked it out, if the shards are as it has remembered them and all that it settles
+-- is there. Otherwise nothing is stored, and the rows say which 'shard' is otherwise, or of which append something is
+-- 'gone'. If it is stored, they say which appends have sent a message that waits 'behind' others.
+CREATE OR REPLACE FUNCTION append(
+    heads batch_head[], settled batch_settled[], streams batch_stream[], records batch_record[], changes batch_owed[],
+    forms batch_form[], runs batch_note[]
+) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY WITH locked AS MATERIALIZED (
+            SELECT shard.*, was_epoch, was_head FROM unnest(heads) AS was JOIN shard USING (shard)
+            ORDER BY shard.shard FOR NO KEY UPDATE OF shard)
+        SELECT 'shard', shard FROM locked WHERE epoch <> was_epoch OR head <> was_head;
+    IF FOUND THEN RETURN; END IF;
+    IF cardinality(settled) > 0 THEN
+        RETURN QUERY SELECT 'gone', wanted.n FROM unnest(settled) AS wanted
+            WHERE CASE WHEN lane
+                THEN (SELECT true FROM message
+                    WHERE sender = wanted.stream AND target = wanted.name AND message.number = wanted.number)
+                ELSE (SELECT true FROM due
+                    WHERE NOT due.lane AND due.stream = wanted.stream AND due.name = wanted.name
+                        AND due.at_us = wanted.number)
+                END IS NULL;
+        IF FOUND THEN RETURN; END IF;
+    END IF;
+    IF cardinality(records) > 0 THEN
+        UPDATE shard SET head = now.head FROM unnest(heads) AS now
+            WHERE shard.shard = now.shard AND now.head <> now.was_head;
+        IF cardinality(streams) > 0 THEN
+            INSERT INTO stream SELECT * FROM unnest(streams);
+        END IF;
+        INSERT INTO record SELECT * FROM unnest(records);
+    END IF;
+    IF cardinality(changes) > 0 THEN
+        RETURN QUERY SELECT 'behind', n FROM owe(changes) AS n;
+    END IF;
+    IF cardinality(forms) > 0 THEN
+        INSERT INTO form SELECT * FROM unnest(forms) ON CONFLICT DO NOTHING;
+    END IF;
+    IF cardinality(runs) > 0 THEN
+        INSERT INTO run SELECT * FROM unnest(runs)
+            ON CONFLICT (stream) DO UPDATE SET phase = excluded.phase, step = excluded.step,
+                changed_us = excluded.changed_us, tries = excluded.tries, why = excluded.why, shard = excluded.shard;
+    END IF;
+END $$;
+"""
+
+
+def recorded(row: Sequence[Any]) -> Recorded:
+    """The record that a row is."""
+    log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome = row
+    return Recorded(
+        shard=log >> POSITION_BITS,
+        position=log & POSITION_MASK,
+        stream=stream.decode(),
+        sequence=sequence,
+        type=type.decode(),
+        version=version,
+        payload=payload,
+        time_us=time_us,
+        epoch=epoch,
+        metadata=metadata,
+        key=None if key is None else key.decode(),
+        outcome=outcome,
+    )
+
+
+def events_of(rows: Sequence[Sequence[Any]]) -> EventPage:
+    """The page that ``READ_EVENTS`` gives."""
+    if not rows:
+        return EventPage.of(())
+    sequences, types, versions, payloads, times, heads = zip(*rows, strict=True)
+    names = {type: type.decode() for type in set(types)}
+    kinds = [(names[type], version) for type, version in zip(types, versions, strict=True)]
+    return EventPage(list(sequences), kinds, list(payloads), times[-1], more=sequences[-1] < heads[-1])
+
+
+def starts_of(count: int, rows: Sequence[Sequence[Any]]) -> list[StreamStart]:
+    """The answers of ``READ_STARTS`` for so many streams."""
+    starts = [StreamStart(EventPage.of(()), keyed=False)] * count
+    for n, group in groupby(rows, key=itemgetter(0)):
+        events: list[StoredEvent] = []
+        snapshot, keyed, head = False, False, 0
+        for _, snapshot, keyed, head, sequence, type, version, payload, time_us in group:  # noqa: B007 - of the last row
+            if payload is not None:
+                events.append((sequence, type.decode(), version, payload, time_us))
+        alone = snapshot or (head and not events)
+        page = None if alone else EventPage.of(events, more=bool(events) and events[-1][0] < head)
+        starts[n - 1] = StreamStart(page, bool(keyed))
+    return starts

@@ -1,0 +1,177 @@
+"""Pending messages, reminders and rejected calls in PostgreSQL. See ``events`` for how the queries are written."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from actorkit.journal.checks import LANE_MAX_BYTES, LANE_MAX_CALLS, first_calls
+from actorkit.journal.protocols import Due, DuePage
+
+__all__ = ["FIND_DUE", "FUNCTIONS", "READ_CALLS", "READ_REFUSED", "UNSETTLED", "chosen_of", "due_of"]
+
+READ_REFUSED: Final = (
+    "SELECT id, sender, target, call, refusal, time_us FROM refused WHERE id > $1 ORDER BY id LIMIT $2"
+)
+
+FIND_DUE: Final = """
+    WITH asked AS MATERIALIZED (
+        SELECT shard, (SELECT min(at_us) FROM due WHERE due.shard = each.shard) AS first_us
+        FROM unnest($1::integer[]) AS each(shard)),
+    part AS MATERIALIZED (
+        SELECT ($3::bigint + greatest(count(*), 1) - 1) / greatest(count(*), 1) AS rows
+        FROM asked WHERE first_us <= $2),
+    skipped AS MATERIALIZED (SELECT * FROM unnest($4::bytea[], $5::bytea[], $6::boolean[]) AS each(stream, name, lane))
+    SELECT found.at_us, asked.shard, found.stream, found.name, found.lane, found.tries, found.full, part.rows
+    FROM part CROSS JOIN asked CROSS JOIN LATERAL (
+        SELECT *, NOT lane OR (SELECT true FROM message WHERE sender = stream AND target = name LIMIT 1) IS NOT NULL
+            AS full
+        FROM due WHERE due.shard = asked.shard AND (stream, name, lane) NOT IN (SELECT * FROM skipped)
+        ORDER BY at_us LIMIT CASE WHEN first_us <= $2 THEN part.rows + 1 ELSE 1 END) AS found
+    WHERE first_us IS NOT NULL"""
+"""Finds for each shard in $1 its part of a page of $3 rows, and one more, which says when the next is due."""
+
+READ_CALLS: Final = f"""
+    SELECT n, number, call FROM (
+        SELECT n, number, call, sum(octet_length(call)) OVER (ORDER BY n, number) AS total
+        FROM (
+            SELECT wanted.n, number, call,
+                sum(octet_length(call)) OVER (PARTITION BY wanted.n ORDER BY number) AS bytes,
+                row_number() OVER (PARTITION BY wanted.n ORDER BY number) AS place
+            FROM unnest($1::bytea[], $2::bytea[], $3::boolean[]) WITH ORDINALITY AS wanted(stream, name, lane, n)
+            CROSS JOIN LATERAL (
+                (SELECT number, call FROM message WHERE wanted.lane AND sender = wanted.stream AND target = wanted.name
+                    ORDER BY number LIMIT {LANE_MAX_CALLS})
+                UNION ALL
+                SELECT at_us, call FROM due
+                    WHERE NOT wanted.lane AND NOT due.lane AND due.stream = wanted.stream AND due.name = wanted.name
+            ) AS each) AS every
+        WHERE bytes <= {LANE_MAX_BYTES} OR place = 1) AS fitting
+    WHERE total <= $4 OR n = 1 ORDER BY n, number"""  # noqa: S608 - our own constants
+"""The calls of lanes and reminders, as far as they fit into $4 bytes; those of the first one in any case."""
+
+UNSETTLED: Final = """
+    SELECT CASE WHEN name IS NULL
+        THEN (SELECT true FROM message WHERE sender = wanted.sender AND message.number = wanted.number LIMIT 1)
+        ELSE (SELECT true FROM due
+            WHERE NOT lane AND due.stream = wanted.sender AND due.name = wanted.name AND at_us = wanted.number)
+        END IS NOT NULL
+    FROM unnest($1::bytea[], $2::bigint[], $3::bytea[]) WITH ORDINALITY AS wanted(sender, number, name, n) ORDER BY n"""
+
+FUNCTIONS: Final = """
+-- Does one after another what the appends of a batch settle and owe; returns those whose message is not the first of
+-- its lane. Each row is found by an index, whatever the planner believed of the tables when they were small.
+CREATE OR REPLACE FUNCTION owe(changes batch_owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
+DECLARE
+    op batch_owed;
+    emptied bytea[] := '{}';
+    emptied_names bytea[] := '{}';
+BEGIN
+    FOREACH op IN ARRAY changes LOOP
+        CASE op.kind
+        WHEN 'send' THEN
+            -- The lane first: whoever would delete it, since it has become empty, waits for its lock or has it.
+            INSERT INTO due VALUES (true, op.stream, op.name, op.shard, op.at_us, 0, NULL)
+                ON CONFLICT (lane, stream, name) DO UPDATE SET at_us = excluded.at_us, tries = 0
+                WHERE NOT EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
+            IF NOT FOUND THEN RETURN NEXT op.n; END IF;
+            INSERT INTO message VALUES (op.stream, op.name, op.number, op.body);
+        WHEN 'handle', 'refuse' THEN
+            IF op.kind = 'refuse' THEN
+                INSERT INTO refused(shard, sender, target, number, call, refusal, time_us)
+                    SELECT (SELECT shard FROM due WHERE lane AND stream = op.stream AND name = op.name),
+                        sender, target, number, call, op.body, op.at_us
+                    FROM message WHERE sender = op.stream AND target = op.name AND number = op.number;
+            END IF;
+            DELETE FROM message WHERE sender = op.stream AND target = op.name AND number = op.number;
+            IF NOT EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name) THEN
+                emptied := emptied || op.stream;
+                emptied_names := emptied_names || op.name;
+            END IF;
+        WHEN 'remind' THEN
+            INSERT INTO due VALUES (false, op.stream, op.name, op.shard, op.at_us, 0, op.body)
+                ON CONFLICT (lane, stream, name) DO UPDATE SET at_us = excluded.at_us, call = excluded.call;
+        WHEN 'forget', 'refuse reminder' THEN
+            IF op.kind = 'refuse reminder' THEN
+                INSERT INTO refused(shard, sender, target, call, refusal, time_us)
+                    SELECT shard, stream, stream, call, op.body, op.at_us
+                    FROM due WHERE NOT lane AND stream = op.stream AND name = op.name;
+            END IF;
+            DELETE FROM due WHERE NOT lane AND stream = op.stream AND name = op.name;
+        WHEN 'wait' THEN
+            UPDATE due SET at_us = op.at_us, tries = op.number WHERE lane AND stream = op.stream AND name = op.name
+                AND EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
+        END CASE;
+    END LOOP;
+    -- Last, so that nobody waits for a lock who has one that others may wait for.
+    IF cardinality(emptied) > 0 THEN
+        PERFORM tidy(emptied, emptied_names);
+    END IF;
+END $$;
+
+-- Deletes those of the lanes that are empty, unless their sender is at them.
+CREATE OR REPLACE FUNCTION tidy(streams bytea[], names bytea[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    empty record;
+BEGIN
+    FOR empty IN SELECT * FROM unnest(streams, names) AS each(stream, name) LOOP
+        PERFORM FROM due WHERE lane AND stream = empty.stream AND name = empty.name FOR UPDATE SKIP LOCKED;
+        IF FOUND THEN
+            -- By a new look: a message may have come before the lock.
+            DELETE FROM due WHERE lane AND stream = empty.stream AND name = empty.name
+                AND NOT EXISTS (SELECT FROM message WHERE sender = empty.stream AND target = empty.name);
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION retry_refused(wanted bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    call_again refused;
+BEGIN
+    DELETE FROM refused WHERE id = wanted RETURNING * INTO call_again;
+    IF NOT FOUND THEN RETURN false; END IF;
+    INSERT INTO due VALUES (true, call_again.sender, call_again.target, call_again.shard, call_again.time_us, 0, NULL)
+        ON CONFLICT (lane, stream, name) DO UPDATE SET at_us = least(due.at_us, excluded.at_us), tries = 0;
+    INSERT INTO message VALUES (
+        call_again.sender, call_again.target, coalesce(call_again.number, -call_again.id), call_again.call);
+    RETURN true;
+END $$;
+"""
+
+
+def chosen_of(
+    rows: Sequence[Sequence[Any]], until_us: int, limit: int
+) -> tuple[list[Sequence[Any]], dict[int, int], list[Sequence[Any]]]:
+    """Chooses among what ``FIND_DUE`` has found: the oldest, each shard's part at most.
+
+    Returns those, when more is due in each shard, and the lanes that are empty.
+    """
+    chosen: list[Sequence[Any]] = []
+    next_us: dict[int, int] = {}
+    empty: list[Sequence[Any]] = []
+    taken = Counter[int]()
+    for row in sorted(map(tuple, rows)):
+        at_us, shard, _, _, _, _, full, part = row
+        if not full:
+            empty.append(row)
+        if full and at_us <= until_us and len(chosen) < limit and taken[shard] < part:
+            taken[shard] += 1
+            chosen.append(row)
+        else:
+            next_us.setdefault(shard, at_us)
+    return chosen, next_us, empty
+
+
+def due_of(chosen: Sequence[Sequence[Any]], next_us: dict[int, int], calls: Sequence[Sequence[Any]]) -> DuePage:
+    """The page of what was chosen. What has no calls did not fit, or was handled meanwhile: there is more to read."""
+    found = {n: first_calls((number, call) for _, number, call in group) for n, group in groupby(calls, itemgetter(0))}
+    page = DuePage([], next_us)
+    for n, (at_us, shard, stream, name, lane, tries, _, _) in enumerate(chosen, 1):
+        if n in found and (lane or found[n][0][0] == at_us):
+            page.items.append(Due(shard, stream.decode(), name.decode(), lane, at_us, tries, found[n]))
+        else:
+            next_us[shard] = min(at_us, next_us.get(shard, at_us))
+    return page

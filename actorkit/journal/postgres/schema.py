@@ -1,0 +1,34 @@
+"""The tables and functions of a journal in PostgreSQL.
+
+What must be decided together is a function of the server, so that it takes one round trip: a client that stood still
+between two would keep its locks. A member that announces itself touches ``member`` alone, so that it never waits for an
+append. Who takes several locks takes them in this order: ``meta``, members by name, leases and then shards by number.
+
+A stream's number is the place in the logs of its first record, so that nobody has to be asked for one. Names, types and
+keys are ``bytea``, since text cannot hold null characters, and sorts by the database's locale.
+
+Only the receiver deletes messages, only the sender writes its lanes, each under the lock of its own shard. The one row
+that both need is that of a lane that has become empty: the receiver deletes it unless the sender has it just then.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from actorkit.journal.postgres import events, forms, inbox, members, outbox, snapshots
+from actorkit.journal.postgres.migrations import STEPS
+
+__all__ = ["FUNCTIONS", "NAMES", "is_schema_name"]
+
+
+def is_schema_name(name: str) -> bool:
+    """True for names that need no quotes."""
+    return re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", name) is not None
+
+
+FUNCTIONS: Final = "".join(table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms))
+"""All server functions of this version. They are replaced after every migration."""
+
+NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))
+"""The names of all tables and functions."""

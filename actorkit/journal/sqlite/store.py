@@ -1,0 +1,410 @@
+"""A journal in one SQLite file, for all processes of one machine.
+
+Writes are synced (WAL, ``synchronous=FULL``) and go through one thread (``writer``), batch by batch; reads go
+through a second connection, so that they never wait for a commit. Only local file systems will do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sqlite3
+import threading
+from collections.abc import Awaitable, Collection, Mapping, Sequence
+from itertools import starmap
+from operator import attrgetter
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import aiosqlite
+
+from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
+from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.protocols import (
+    Acquired,
+    Append,
+    AppendResult,
+    Capabilities,
+    DuePage,
+    EventForm,
+    EventPage,
+    Held,
+    Presence,
+    Recorded,
+    RefusedCall,
+    Row,
+    RunEntry,
+    Settlement,
+    ShardStatus,
+    StoredForms,
+    StoredSnapshot,
+    StreamStart,
+)
+from actorkit.journal.settings import SqliteSettings
+from actorkit.journal.sqlite import due, events, forms, members, outbox, rows, snapshots
+from actorkit.journal.sqlite.append import SqliteAppender
+from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.process import AppendHelper
+from actorkit.journal.sqlite.runs import ACTIVE_RUNS, COUNT_RUNS, READ_RUNS
+from actorkit.journal.sqlite.schema import touch
+from actorkit.journal.sqlite.statements import look_up
+from actorkit.journal.sqlite.writer import SqliteWriter
+
+__all__ = ["SqliteJournal"]
+
+_SQLITE_OLDEST = (3, 35, 0)
+
+_SNAPSHOTS_AT_ONCE = 256
+
+
+class SqliteJournal:
+    """A whole ``Store`` in a SQLite file. It may be opened again after ``close``."""
+
+    def __init__(
+        self,
+        file: str | Path,
+        *,
+        settings: SqliteSettings = SqliteSettings(),  # noqa: B008 - frozen
+    ) -> None:
+        self._file = Path(file).absolute()
+        self._settings = settings
+        self.capabilities = Capabilities(
+            durable=True,
+            multi_process=True,
+            gapless_positions=True,
+            multi_stream_atomic=True,
+            payload_max_bytes=settings.payload_max_bytes,
+        )
+        self.shards = 0
+        self.generation = 0
+        self.secret = b""
+        self.local_host = "127.0.0.1"
+        self._writer: SqliteWriter | None = None
+        self._reader: aiosqlite.Connection | None = None
+        self._reads = 0
+        self._appender = SqliteAppender(shards=0, settings=settings)
+        self._helper = AppendHelper(str(self._file), settings)
+        self._snapshots: _SnapshotGroup | None = None
+        self._snapshots_lock = asyncio.Lock()
+
+    @property
+    def file(self) -> Path:
+        """The database file; SQLite keeps ``-wal`` and ``-shm`` beside it, and we ``-lock``, ``-lock-gate`` and a
+        ``-member-`` for each member."""
+        return self._file
+
+    async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
+        """Opens it as the protocol says; a file that is no journal, or a newer one, raises ``ConfigurationError``."""
+        if sqlite3.sqlite_version_info < _SQLITE_OLDEST:
+            raise ConfigurationError(f"SQLite {sqlite3.sqlite_version} is too old: at least 3.35 is needed")
+        if not self._file.parent.is_dir():
+            raise JournalUnavailable(f"{self._file}: there is no directory {self._file.parent}; create it first")
+        writer = SqliteWriter(self._file, self._settings)
+        # What an earlier loop has left behind will never end.
+        self._snapshots = None
+        try:
+            self.shards, self.generation, self.secret = await writer.open(shards)
+            check_finished(str(self._file), self.generation, copy_of)
+            self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
+            writer.connection.on_rollback(self._appender.forget)
+            self._reader = await self._connect_reader()
+            await self._helper.open(writer.connection.failed_elsewhere)
+        except BaseException:
+            reader, self._reader = self._reader, None
+            try:
+                if reader is not None:
+                    await reader.close()
+            finally:
+                await writer.close()
+            raise
+        self._writer = writer
+
+    async def find(self) -> None:
+        if not self._file.exists():
+            raise ConfigurationError(f"there is no journal {self._file}: `actorkit journal init` makes one")
+
+    async def upgrade(self) -> None:
+        """Opens it, which says if it does not fit: there has been no version that could be upgraded."""
+        await self.open(None)
+        await self.close()
+
+    async def _connect_reader(self) -> aiosqlite.Connection:
+        made: list[aiosqlite.Connection] = []
+
+        def make() -> None:
+            made.append(
+                aiosqlite.connect(
+                    f"file:{quote(os.fsencode(self._file))}?mode=ro",
+                    uri=True,
+                    isolation_level=None,
+                    timeout=self._settings.busy_timeout_s,
+                )
+            )
+
+        # A connection's thread is a daemon if the one is that has made it. Else a process that ends without close()
+        # would wait for it for ever.
+        maker = threading.Thread(target=make, daemon=True)
+        maker.start()
+        maker.join()
+        (connection,) = made
+        try:
+            return await connection
+        except sqlite3.Error as error:
+            raise read_error(error, str(self._file)) from error
+
+    async def close(self) -> None:
+        """Closes the connections, the writer's last: the last one to close makes a checkpoint."""
+        reader, self._reader = self._reader, None
+        writer, self._writer = self._writer, None
+        try:
+            await self._helper.close()
+        finally:
+            try:
+                if reader is not None:
+                    await reader.close()
+            finally:
+                if writer is not None:
+                    await writer.close()
+
+    def _open_writer(self) -> SqliteWriter:
+        if self._writer is None:
+            raise JournalUnavailable(f"{self._file}: the journal is not open")
+        return self._writer
+
+    async def _read(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
+        """Rows as of every commit before this call. Settles first what a failed commit has left open."""
+        writer = self._open_writer()
+        if writer.connection.failed is not None:
+            raise writer.connection.failed.with_traceback(None)
+        if writer.connection.unsettled:
+            try:
+                await writer.run(touch)
+            except AppendUncertain as error:
+                text = f"{self._file}: a commit has failed and none has succeeded since: nothing can be said yet"
+                raise JournalUnavailable(text) from error
+        if self._reader is None:
+            raise JournalUnavailable(f"{self._file}: the journal is not open")
+        if self._reads >= self._settings.reads_max:
+            raise JournalUnavailable(f"{self._file}: {self._reads} reads are waiting already")
+        self._reads += 1
+        try:
+            return list(await self._reader.execute_fetchall(statement, parameters))
+        except UnicodeEncodeError:
+            # A name or key that is no UTF-8 is asked for. It cannot have been stored: appends refuse it.
+            return []
+        except sqlite3.Error as error:
+            raise read_error(error, str(self._file)) from error
+        finally:
+            self._reads -= 1
+
+    # ------------------------------------------------------------------------------------------------------ journal
+
+    def append(self, batch: Sequence[Append]) -> Awaitable[list[AppendResult]]:
+        writer = self._writer
+        if writer is not None and writer.connection.failed is None:
+            process = self._helper.ready_for(len(batch))
+            if process is not None:
+                return process.append(batch)
+        return self._append(batch)
+
+    async def _append(self, batch: Sequence[Append]) -> list[AppendResult]:
+        appender = self._appender
+        return await self._open_writer().run(lambda db: appender.append(db, batch), pages=lambda: appender.pages)
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        return list(starmap(Recorded, await self._read(events.READ_STREAM, (stream, after, max(limit, 0)))))
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        rows = await self._read(events.READ_EVENTS, (stream, after, max(limit, 0), self._settings.replay_max_bytes))
+        return events.page_of(stream, rows)
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        start = shard << POSITION_BITS
+        rows = await self._read(events.READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
+        return [Recorded(*row) for row in rows]
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
+        keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
+        records: list[Recorded] = []
+        for _, statement, parameters in look_up(events.READ_LOGS, keys):
+            records += events.records_of((await self._read(statement, tuple(parameters)))[0])
+        if len(records) < sum(max(last - first, 0) for first, last in keys):
+            # Some are large, or not there yet.
+            for _, statement, parameters in look_up(events.READ_LARGE, keys):
+                records += starmap(Recorded, await self._read(statement, tuple(parameters)))
+        return sorted(records, key=attrgetter("shard", "position"))
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
+        rows = await self._read(events.FIND_KEY, (stream, since_us, key))
+        return Recorded(*rows[0]) if rows else None
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
+        return [Recorded(*row) for row in await self._read(events.RECENT_KEYS, (stream, since_us, limit))]
+
+    async def count_keys(self, stream: str, *, since_us: int) -> int:
+        rows = await self._read(events.COUNT_KEYS, (stream, since_us))
+        return rows[0][0] if rows else 0
+
+    async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
+        # "0" is the character after "/", so this is the range of all names that begin with "type/".
+        rows = await self._read(events.STREAMS, (f"{type}/", f"{type}0", after, limit))
+        return [row[0] for row in rows]
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        starts: list[StreamStart] = []
+        left_bytes = STARTS_MAX_BYTES
+        for first, statement, parameters in look_up(events.READ_STARTS, [(stream,) for stream in streams]):
+            rows = await self._read(statement, (*parameters, max(limit, 0), left_bytes))
+            some, size = events.starts_of(streams[first:], rows)
+            starts += some
+            left_bytes -= size
+        return starts
+
+    # --------------------------------------------------------------------------------------- messages and reminders
+
+    async def read_due(
+        self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
+    ) -> DuePage:
+        rows = await self._read(due.FIND_DUE, due.find_parameters(shards, until_us, limit, skip))
+        found = due.found_in(rows[0], limit)
+        if not found.rows:
+            return DuePage([], found.next_us)
+        chosen = json.dumps([row[0] for row in found.rows])
+        (calls,) = await self._read(due.READ_CALLS, (chosen, self._settings.replay_max_bytes))
+        return due.page_of(found, calls)
+
+    async def unsettled(self, settlements: Sequence[Settlement]) -> list[bool]:
+        there = [False] * len(settlements)
+        keys = [(each.sender, each.number, each.name) for each in settlements]
+        for first, statement, parameters in look_up(due.READ_UNSETTLED, keys):
+            for row in await self._read(statement, tuple(parameters)):
+                for number in json.loads(row[0]):
+                    there[first + number] = True
+        return there
+
+    async def read_refused(self, *, after: int, limit: int) -> list[RefusedCall]:
+        return [RefusedCall(*row) for row in await self._read(outbox.READ_REFUSED, (after, max(limit, 0)))]
+
+    async def retry_refused(self, id: int) -> bool:
+        return await self._open_writer().run(lambda db: outbox.retry_refused(db, id))
+
+    async def drop_refused(self, id: int) -> bool:
+        return await self._open_writer().run(lambda db: outbox.drop_refused(db, id))
+
+    # --------------------------------------------------------------------------------------------------------- runs
+
+    async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
+        return [row[0] for row in await self._read(ACTIVE_RUNS, (json.dumps(list(shards)), after, max(limit, 0)))]
+
+    async def read_runs(
+        self,
+        type: str,
+        phase: str,
+        *,
+        step: str | None = None,
+        until_us: int | None = None,
+        after: tuple[str, int, str] | None = None,
+        limit: int,
+    ) -> list[RunEntry]:
+        until_us = INT64_MAX if until_us is None else until_us
+        asked = type, phase, step, until_us, *runs_after(step, after), max(limit, 0)
+        return list(starmap(RunEntry, await self._read(READ_RUNS, asked)))
+
+    async def count_runs(self) -> dict[tuple[str, str], int]:
+        return {(type, phase): count for type, phase, count in await self._read(COUNT_RUNS, ())}
+
+    # ---------------------------------------------------------------------------------------------------- snapshots
+
+    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
+        """Snapshots that wait together are stored in one transaction."""
+        group = self._snapshots
+        if group is None:
+            group = self._snapshots = _SnapshotGroup()
+        if len(group.snapshots) >= _SNAPSHOTS_AT_ONCE:
+            raise JournalUnavailable(f"{self._file}: {_SNAPSHOTS_AT_ONCE} snapshots are waiting already")
+        # Before there is a task, which begins at once where the loop's tasks do.
+        group.snapshots.append((snapshot, keep))
+        if group.task is None:
+            group.task = asyncio.create_task(self._save_snapshots(group))
+            group.task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.shield(group.task)
+
+    async def _save_snapshots(self, group: _SnapshotGroup) -> None:
+        async with self._snapshots_lock:
+            self._snapshots = None
+            await self._open_writer().run(
+                lambda db: snapshots.save_snapshots(db, group.snapshots),
+                pages=lambda: sum(8 + len(snapshot.payload) // 4000 for snapshot, _ in group.snapshots),
+            )
+
+    async def load_snapshots(
+        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
+    ) -> list[StoredSnapshot]:
+        rows = await self._read(snapshots.READ_SNAPSHOTS, (stream, max_sequence, max_time_us, limit))
+        return [StoredSnapshot(*row) for row in rows]
+
+    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
+        return await self._open_writer().run(
+            lambda db: snapshots.delete_snapshots(db, name, limit), pages=lambda: 8 * limit
+        )
+
+    # ------------------------------------------------------------------------------------------- members and leases
+
+    async def announce(
+        self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
+    ) -> list[Presence]:
+        writer = self._open_writer()
+        return await writer.run(lambda db: writer.members.announce(db, member, record, joins=joins, gone=gone))
+
+    async def depart(self, member: str) -> None:
+        writer = self._open_writer()
+        await writer.run(lambda db: writer.members.depart(db, member))
+
+    async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
+        return await self._open_writer().run(lambda db: members.acquire(db, shards, owner=owner))
+
+    async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
+        await self._open_writer().run(lambda db: members.release(db, epochs, owner=owner))
+
+    async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
+        asked = None if shards is None else json.dumps(list(shards))
+        found = {row[0]: ShardStatus(*row) for row in json.loads((await self._read(members.STATUS, (asked,)))[0][0])}
+        return [found[shard] for shard in (sorted(found) if shards is None else shards)]
+
+    # -------------------------------------------------------------------------------------------------------- forms
+
+    async def read_forms(self) -> StoredForms:
+        found = await self._read(forms.READ_FORMS, ())
+        releases = await self._read(forms.READ_RELEASES, ())
+        return StoredForms(list(starmap(EventForm, found)), dict(releases))
+
+    async def enter_release(self, digest: str) -> int:
+        return await self._open_writer().run(lambda db: forms.enter_release(db, digest))
+
+    async def forget_forms(self, type: str, event: str | None = None) -> int:
+        return await self._open_writer().run(lambda db: forms.forget_forms(db, type, event))
+
+    # ------------------------------------------------------------------------------------------------------- copies
+
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        return await self._read(rows.READ[table], (*after, limit))
+
+    async def add_rows(self, table: str, rows_: Sequence[Row]) -> None:
+        await self._open_writer().run(lambda db: rows.add(db, table, rows_), pages=lambda: len(rows_))
+
+    async def clear_rows(self) -> None:
+        await self._open_writer().run(rows.clear)
+
+
+class _SnapshotGroup:
+    """Snapshots that will be stored together."""
+
+    __slots__ = ("snapshots", "task")
+
+    def __init__(self) -> None:
+        self.snapshots: list[tuple[StoredSnapshot, int]] = []
+        self.task: asyncio.Task[None] | None = None

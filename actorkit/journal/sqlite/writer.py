@@ -1,0 +1,158 @@
+"""The one thread that writes to a SQLite file.
+
+Everything that changes the file runs here, one job at a time: a job waits for the lock (``lock``), and
+whoever asked for it may give up until then, so that no call waits for ever although the thread may. Results go back to
+the loop before the log file is checkpointed; the lock is held until that is done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import sqlite3
+import threading
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+import structlog
+
+from actorkit.errors import ActorkitError, JournalUnavailable
+from actorkit.journal.settings import SqliteSettings
+from actorkit.journal.sqlite.connection import WriterConnection
+from actorkit.journal.sqlite.errors import no_lock
+from actorkit.journal.sqlite.lock import FileLock
+from actorkit.journal.sqlite.members import SqliteMembers
+
+__all__ = ["SqliteWriter"]
+
+T = TypeVar("T")
+_log = structlog.get_logger("actorkit.journal")
+
+
+class _Job(msgspec.Struct):
+    """Work for the thread, and the future that waits for it in the loop."""
+
+    work: Callable[[], Any]
+    future: asyncio.Future[Any]
+    timer: asyncio.TimerHandle | None = None
+    claimed: threading.Lock = msgspec.field(default_factory=threading.Lock)
+
+    def claim(self) -> bool:
+        """True at most once: either the thread does the work, or it is given up before it began."""
+        return not self.future.cancelled() and self.claimed.acquire(blocking=False)
+
+    def deliver(self, result: object, error: BaseException | None) -> None:
+        """Passes the result from the thread to the loop, unless that is gone."""
+        try:
+            self.future.get_loop().call_soon_threadsafe(self._settle, result, error)
+        except RuntimeError:
+            _log.debug("journal.loop_gone")
+
+    def _settle(self, result: Any, error: BaseException | None) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        if self.future.done():
+            return
+        if error is not None:
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(result)
+
+
+class SqliteWriter:
+    """The thread, the connection that it owns, and the queue before it."""
+
+    def __init__(self, file: Path, settings: SqliteSettings) -> None:
+        self.connection = WriterConnection(str(file), settings)
+        self.members = SqliteMembers(file)
+        self._file = str(file)
+        self._settings = settings
+        self._lock = FileLock(file.with_name(f"{file.name}-lock"), gate_max_s=settings.gate_max_s)
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._main, name=f"actorkit-journal {file.name}", daemon=True)
+
+    # --------------------------------------------------------------------------------------------------- from the loop
+
+    async def open(self, shards: int | None) -> tuple[int, int, bytes]:
+        """Starts the thread and opens the file; returns what ``prepare`` does."""
+        try:
+            self._lock.open()
+        except OSError as error:
+            raise JournalUnavailable(f"{self._file}: the lock file beside it cannot be opened: {error}") from error
+        self._thread.start()
+        return await self._submit(lambda: self.connection.open(shards))
+
+    def run(self, body: Callable[[sqlite3.Connection], T], *, pages: Callable[[], int] = lambda: 8) -> Awaitable[T]:
+        """Runs ``body`` in one transaction in the thread; its result is durable once it is there.
+
+        ``pages`` says about how many pages it writes. Raises ``JournalUnavailable`` if surely nothing was stored,
+        ``AppendUncertain`` if that is not known, ``JournalFailed`` if the process must end.
+        """
+        return self._submit(lambda: self.connection.transaction(body, pages))
+
+    async def close(self) -> None:
+        """Takes the lock, checkpoints and closes; gives up after the busy timeout."""
+        try:
+            if self.connection.is_open:
+                await self._submit(self._close)
+        except ActorkitError as error:
+            _log.warning("journal.close_failed", file=self._file, error=str(error))
+        finally:
+            if self._thread.is_alive():
+                self._jobs.put(None)
+
+    def _submit(self, work: Callable[[], T]) -> Awaitable[T]:
+        if self.connection.failed is not None:
+            raise self.connection.failed.with_traceback(None)
+        loop = asyncio.get_running_loop()
+        if self._jobs.qsize() >= self._settings.jobs_max:
+            raise JournalUnavailable(f"{self._file}: {self._settings.jobs_max} writes are waiting already")
+        job = _Job(work, loop.create_future())
+        job.timer = loop.call_later(self._settings.busy_timeout_s, self._give_up, job)
+        self._jobs.put(job)
+        return job.future
+
+    def _give_up(self, job: _Job) -> None:
+        # They refer to each other.
+        job.timer = None
+        if job.claim():
+            text = no_lock(self._file, self._settings.busy_timeout_s)
+            job.deliver(None, JournalUnavailable(text))
+
+    # ---------------------------------------------------------------------------------------------------- in the thread
+
+    def _main(self) -> None:
+        connection = self.connection
+        while (job := self._jobs.get()) is not None:
+            try:
+                if connection.failed is None:
+                    self._do(job)
+            except BaseException as error:  # noqa: BLE001 - a thread that ended here would end silently
+                connection.crashed(error)
+            if connection.failed is not None:
+                # Whoever has an answer already keeps it.
+                job.deliver(None, connection.failed)
+        try:
+            with self._lock.held():
+                self._close()
+        except (ActorkitError, OSError) as error:
+            _log.warning("journal.close_failed", file=self._file, error=str(error))
+        self._lock.close()
+
+    def _close(self) -> None:
+        self.members.close()
+        self.connection.close()
+
+    def _do(self, job: _Job) -> None:
+        with self._lock.held():
+            if not job.claim():
+                return
+            try:
+                result = job.work()
+            except BaseException as error:  # noqa: BLE001 - the thread goes on; the caller gets what happened
+                job.deliver(None, error)
+            else:
+                job.deliver(result, None)
+            self.connection.checkpoint()

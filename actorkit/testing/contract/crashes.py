@@ -1,0 +1,183 @@
+"""Tests of what a crash leaves of a journal: the part of the contract for backends that are durable.
+
+Subclass ``JournalCrashSpec`` beside ``JournalSpec``, and say what the store's place looks like after a crash at this
+very moment, as a store that has not been opened yet::
+
+    class TestMyCrashes(JournalCrashSpec):
+        @pytest.fixture
+        def make(self, tmp_path: Path) -> MakeStore:
+            return lambda: MyJournal(tmp_path / "journal")
+
+        @pytest.fixture
+        def crash(self, tmp_path: Path) -> CrashStore:
+            async def crash(store: Store) -> Store:
+                copy_what_is_on_disk(tmp_path / "journal", tmp_path / "left")
+                return MyJournal(tmp_path / "left")
+
+            return crash
+
+A crash may lose what was not acknowledged, or keep it, but never a part of a batch where the engine says that a batch
+is one transaction, and never a part of one append.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TypeAlias
+
+import msgspec
+import pytest
+
+from actorkit.errors import JournalError
+from actorkit.journal.protocols import (
+    Acquired,
+    Append,
+    Appended,
+    Fenced,
+    Held,
+    Presence,
+    Recorded,
+    Reminder,
+    RunNote,
+    Sending,
+    Settlement,
+    Store,
+    StoredSnapshot,
+)
+from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, some_append
+
+__all__ = ["CrashStore", "JournalCrashSpec"]
+
+CrashStore: TypeAlias = Callable[[Store], Awaitable[Store]]
+"""Crashes the given store, so that it loses whatever a real crash could lose."""
+
+BATCHES = 12
+SUCCESSOR = "node-1#b"
+
+
+def message(number: int) -> Settlement:
+    """Names the message that the first stream sends to the last one in a batch."""
+    return Settlement("pool/0", 2 * (number + 1) << 12)
+
+
+def batch(number: int) -> list[Append]:
+    """Something for each shard: two events and a message, an outcome alone, one event that settles the last message.
+
+    Also a reminder and a note of a run, which the next batch replaces.
+    """
+    first = some_append(2 * number, b"1", b"2", stream="pool/0", shard=0, key=f"k{number}", outcome=b"done")
+    last = some_append(number, b"x" * 10_000, stream="pool/2", shard=2)
+    return [
+        msgspec.structs.replace(
+            first,
+            sends=(Sending("pool/2", b"x" * 1000),),
+            reminders=(Reminder("r", number + 1),),
+            run=RunNote("running", active=True, tries=number + 1),
+        ),
+        outcome_of(0, b"no", key=f"k{number}", stream="pool/1", shard=1, time_us=100 + number),
+        msgspec.structs.replace(last, settles=message(number - 1)) if number else last,
+    ]
+
+
+async def owed_after(store: Store, batches: int) -> bool:
+    """True if the messages, reminders and runs are those that so many batches leave."""
+    there = await store.unsettled([message(number) for number in range(BATCHES)])
+    page = await store.read_due([0], until_us=1000, limit=10, skip=())
+    reminders = [item.at_us for item in page.items if not item.lane]
+    runs = [run.tries for run in await store.read_runs("pool", "running", limit=10)]
+    return there == [number == batches - 1 for number in range(BATCHES)] and reminders == runs == [batches][:batches]
+
+
+async def logs_of(store: Store) -> list[list[Recorded]]:
+    return [await store.read_log(shard, after=0, limit=10_000) for shard in range(SHARDS)]
+
+
+@pytest.mark.asyncio
+class JournalCrashSpec(StoreSpec):
+    """Tests of what every durable ``Store`` has after a crash. A subclass gives the fixtures ``make`` and ``crash``."""
+
+    @pytest.fixture
+    def crash(self) -> CrashStore:
+        raise NotImplementedError("give a fixture crash() -> CrashStore")
+
+    async def test_what_was_acknowledged_is_there(self, store: Store, crash: CrashStore) -> None:
+        for number in range(BATCHES):
+            assert all(isinstance(result, Appended) for result in await store.append(batch(number)))
+        await store.enter_release("digest")
+        await store.save_snapshot(StoredSnapshot("pool/0", 2, 100, b"state"), keep=2)
+        before = await logs_of(store)
+        left = await crash(store)
+        await left.open(None)
+        assert left.shards == SHARDS
+        assert await logs_of(left) == before
+        assert await owed_after(left, BATCHES)
+        assert (await left.read_forms()).releases == {"digest": 1}
+        assert [snapshot.payload for snapshot in await left.load_snapshots("pool/0")] == [b"state"]
+        found = await left.find_key("pool/0", "k3", since_us=0)
+        assert found is not None
+        assert found.outcome == b"done"
+        await left.close()
+
+    async def test_members_leases_and_epochs_survive(self, store: Store, crash: CrashStore) -> None:
+        await store.acquire([2], owner=OWNER)
+        (before,) = await store.announce(OWNER, b"record")
+        left = await crash(store)
+        await left.open(None)
+        successor = Presence(SUCCESSOR, before.number + 1, 1, b"")
+        assert await left.announce(SUCCESSOR, b"", joins=True) == [before, successor]
+        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Held(1, 1, OWNER), Held(2, 2, OWNER)]
+        await left.announce(SUCCESSOR, b"", gone=[(OWNER, before.beats)])
+        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Acquired(1, 2, 0), Acquired(2, 3, 0)]
+        late = [some_append(0, stream="pool/2", shard=2, epoch=2), some_append(0, stream="pool/2", shard=2, epoch=3)]
+        assert await left.append(late) == [Fenced(3), Appended(1)]
+        await left.close()
+
+    @pytest.mark.parametrize("after_s", [0.0, 0.000_3, 0.001, 0.003, 0.006, 0.01, 0.02, 0.05])
+    async def test_in_the_middle_of_appends_nothing_is_torn(
+        self, store: Store, crash: CrashStore, after_s: float
+    ) -> None:
+        acknowledged: list[int] = []
+
+        async def write() -> None:
+            for number in range(BATCHES):
+                await store.append(batch(number))
+                acknowledged.append(number)
+
+        writing = asyncio.create_task(write())
+        await asyncio.wait([writing], timeout=after_s)
+        told = len(acknowledged)
+        # Whoever was writing dies, too; what has left goes on by itself.
+        writing.cancel()
+        left = await crash(store)
+        await left.open(None)
+        kept = self._check(await logs_of(left), atomic=left.capabilities.multi_stream_atomic)
+        assert kept >= told, f"{told} batches were acknowledged, {kept} are left"
+        if left.capabilities.multi_stream_atomic:
+            assert await owed_after(left, kept), "messages, reminders or runs are not those of the logs"
+        with suppress(asyncio.CancelledError, JournalError):
+            await writing
+        await self._goes_on(left, kept)
+        await left.close()
+
+    @staticmethod
+    def _check(logs: Sequence[Sequence[Recorded]], *, atomic: bool) -> int:
+        """Checks that the logs hold the first batches, and nothing else; returns how many."""
+        for log in logs:
+            assert [record.position for record in log] == list(range(1, len(log) + 1))
+        assert [record.sequence for record in logs[0]] == list(range(1, len(logs[0]) + 1))
+        assert [record.sequence for record in logs[2]] == list(range(1, len(logs[2]) + 1))
+        assert len(logs[0]) % 2 == 0, "one of two events of an append is left"
+        counts = {len(logs[0]) // 2, len(logs[1]), len(logs[2])}
+        assert not atomic or len(counts) == 1, f"a part of a batch is left: {counts}"
+        return min(counts)
+
+    @staticmethod
+    async def _goes_on(left: Store, kept: int) -> None:
+        """A successor takes over and writes where the crash has left off."""
+        await left.depart(OWNER)
+        await left.announce(SUCCESSOR, b"", joins=True)
+        acquired = await left.acquire([2], owner=SUCCESSOR)
+        assert acquired == [Acquired(2, 2, kept)]
+        assert await left.append([some_append(kept, stream="pool/2", shard=2, epoch=2)]) == [Appended(kept + 1)]

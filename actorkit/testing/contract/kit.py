@@ -1,0 +1,126 @@
+"""The common parts of the specs of journals: fixtures, and appends to try."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Final, TypeAlias
+
+import pytest
+import pytest_asyncio
+
+from actorkit.journal.protocols import (
+    ANY,
+    Acquired,
+    Append,
+    EventForm,
+    Held,
+    Lane,
+    NewEvent,
+    Reminder,
+    Sending,
+    Settlement,
+    Store,
+)
+
+__all__ = ["OWNER", "SHARDS", "MakeStore", "StoreSpec", "outcome_of", "owing", "some_append", "take_shards"]
+
+MakeStore: TypeAlias = Callable[[], Store]
+"""Makes a store that is not open yet. Each call within one test must give a store over the same data."""
+SHARDS: Final = 4
+OWNER: Final = "node-1#a"
+
+
+def some_append(
+    expected: int,
+    *payloads: bytes,
+    stream: str = "pool/a",
+    shard: int = 0,
+    epoch: int = 1,
+    time_us: int | None = None,
+    key: str | None = None,
+    outcome: bytes | None = None,
+    forms: tuple[EventForm, ...] = (),
+) -> Append:
+    """An append of one event, or of the given payloads, at a time that grows with ``expected``."""
+    return Append(
+        shard=shard,
+        epoch=epoch,
+        stream=stream,
+        expected=expected,
+        events=tuple(NewEvent("Added", 1, payload) for payload in payloads or (b"x",)),
+        time_us=100 + expected if time_us is None else time_us,
+        metadata=b"meta",
+        key=key,
+        outcome=outcome,
+        forms=forms,
+    )
+
+
+def outcome_of(
+    expected: int, outcome: bytes, *, key: str, stream: str = "pool/a", shard: int = 0, epoch: int = 1, time_us: int = 0
+) -> Append:
+    """The outcome alone of a command that emitted nothing."""
+    return Append(
+        shard=shard,
+        epoch=epoch,
+        stream=stream,
+        expected=expected,
+        events=(),
+        time_us=time_us or 100 + expected,
+        metadata=b"meta",
+        key=key,
+        outcome=outcome,
+    )
+
+
+def owing(
+    *,
+    stream: str = "pool/a",
+    shard: int = 0,
+    epoch: int = 1,
+    expected: int = ANY,
+    time_us: int = 100,
+    outcome: bytes | None = None,
+    sends: tuple[Sending, ...] = (),
+    reminders: tuple[Reminder, ...] = (),
+    settles: Settlement | None = None,
+    lanes: tuple[Lane, ...] = (),
+) -> Append:
+    """An append without events: messages, reminders, a settlement, lanes."""
+    return Append(
+        shard=shard,
+        epoch=epoch,
+        stream=stream,
+        expected=expected,
+        events=(),
+        time_us=time_us,
+        metadata=b"meta",
+        outcome=outcome,
+        sends=sends,
+        reminders=reminders,
+        settles=settles,
+        lanes=lanes,
+    )
+
+
+async def take_shards(store: Store, shards: Sequence[int], *, owner: str = OWNER) -> list[Acquired | Held]:
+    """Makes the owner a member, unless it is one, and acquires the shards for it."""
+    await store.announce(owner, b"", joins=True)
+    return await store.acquire(shards, owner=owner)
+
+
+class StoreSpec:
+    """The common parts of specs of stores. A subclass gives the fixture ``make``."""
+
+    @pytest.fixture
+    def make(self) -> MakeStore:
+        raise NotImplementedError("give a fixture make() -> MakeStore")
+
+    @pytest_asyncio.fixture
+    async def store(self, make: MakeStore) -> AsyncIterator[Store]:
+        """An open store with four shards, all of them owned by ``OWNER`` under epoch 1."""
+        store = make()
+        await store.open(SHARDS)
+        await take_shards(store, range(SHARDS))
+        yield store
+        await store.close()

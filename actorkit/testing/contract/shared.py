@@ -1,0 +1,189 @@
+"""The contract of a journal that several processes have open, as tests. ``JournalSpec`` includes it.
+
+One store alone cannot show that the fence holds: it may simply remember which epochs it has given. So here two stores
+are open on one place, and their calls overlap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+import pytest_asyncio
+
+from actorkit.journal.protocols import (
+    Acquired,
+    Appended,
+    AppendResult,
+    Conflict,
+    Fenced,
+    Sending,
+    Settlement,
+    Store,
+)
+from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, owing, some_append, take_shards
+
+__all__ = ["SharedSpec"]
+
+_ROUNDS = 25
+
+
+@pytest.mark.asyncio
+class SharedSpec(StoreSpec):
+    """Tests of what every ``Store`` does that more than one process may open."""
+
+    @pytest_asyncio.fixture
+    async def other(self, make: MakeStore, store: Store) -> AsyncIterator[Store]:
+        """Another store on the place of ``store``, as another process would have it."""
+        if not store.capabilities.multi_process:
+            pytest.skip("not durable, so that only one process may open it")
+        other = make()
+        await other.open(None)
+        yield other
+        await other.close()
+
+    async def test_members_that_announce_themselves_at_once_are_all_told_of_each_other(
+        self, store: Store, other: Store
+    ) -> None:
+        names = [f"node-{number}#x" for number in range(2, 2 + _ROUNDS)]
+        joining = [(store, other)[number % 2].announce(name, b"", joins=True) for number, name in enumerate(names)]
+        seen = await asyncio.gather(*joining)
+        everybody = await store.announce(OWNER, b"")
+        assert sorted(each.member for each in everybody) == sorted([OWNER, *names])
+        numbers = {each.member: each.number for each in everybody}
+        assert len(set(numbers.values())) == len(numbers)
+        for name, members in zip(names, seen, strict=True):
+            # Whoever is not the first one to join knows all that have joined before.
+            before = {each for each, number in numbers.items() if number <= numbers[name]}
+            assert before <= {each.member for each in members}, f"{name} was not told of all that were there"
+        again = await asyncio.gather(
+            *((store, other)[number % 2].announce(name, b"") for number, name in enumerate(names))
+        )
+        assert all({each.member for each in members} == set(numbers) for members in again)
+
+    async def test_a_member_that_several_say_is_gone_is_gone_for_all_of_them(self, store: Store, other: Store) -> None:
+        for name in ("node-2#b", "node-3#c"):
+            await store.announce(name, b"", joins=True)
+        for number in range(_ROUNDS):
+            still = f"still-{number}"
+            await store.announce(still, b"", joins=True)
+            left = await asyncio.gather(
+                store.announce("node-2#b", b"", gone=[(still, 1)]), other.announce("node-3#c", b"", gone=[(still, 1)])
+            )
+            assert [[each.member for each in members] for members in left] == [[OWNER, "node-2#b", "node-3#c"]] * 2
+
+    async def test_of_two_members_that_say_each_other_is_gone_one_stays(self, store: Store, other: Store) -> None:
+        """Members do so when both have stood still, and go on at the same moment."""
+        for number in range(_ROUNDS):
+            first, second = f"first-{number}", f"second-{number}"
+            for name in (first, second):
+                await store.announce(name, b"", joins=True)
+            left = await asyncio.gather(
+                store.announce(first, b"", gone=[(second, 1)]), other.announce(second, b"", gone=[(first, 1)])
+            )
+            names = [[each.member for each in members] for members in left]
+            assert names in ([[OWNER, first]] * 2, [[OWNER, second]] * 2)
+            await store.depart(names[0][1])
+
+    async def test_of_two_members_that_want_a_shard_one_has_it(self, store: Store, other: Store) -> None:
+        wanting = {"node-2#b": store, "node-3#c": other}
+        for name, each in wanting.items():
+            await each.announce(name, b"", joins=True)
+        await store.depart(OWNER)
+        for _ in range(_ROUNDS):
+            answers = await asyncio.gather(*(each.acquire(range(SHARDS), owner=name) for name, each in wanting.items()))
+            owners = [status.owner for status in await store.status()]
+            for name, got in zip(wanting, answers, strict=True):
+                assert [isinstance(answer, Acquired) for answer in got] == [owner == name for owner in owners]
+            epochs = {status.shard: status.epoch for status in await other.status()}
+            for name, each in wanting.items():
+                await each.release(epochs, owner=name)
+
+    async def test_an_epoch_that_another_process_was_given_fences(self, store: Store, other: Store) -> None:
+        assert await store.append([some_append(0), some_append(0, stream="pool/b", shard=1)]) == [Appended(1)] * 2
+        await store.release({0: 1}, owner=OWNER)
+        assert await take_shards(other, [0], owner="node-2#b") == [Acquired(0, 2, 1)]
+        late = [some_append(1), some_append(1, stream="pool/b", shard=1)]
+        assert await store.append(late) == [Fenced(2), Appended(2)]
+        assert await other.append([some_append(1, epoch=2)]) == [Appended(2)]
+        assert await store.append([some_append(2), some_append(2, epoch=2)]) == [Fenced(2), Appended(3)]
+
+    async def test_an_append_that_comes_alone_is_fenced_too(self, store: Store, other: Store) -> None:
+        """An engine may store it by a shorter way."""
+        for n in range(3):
+            assert await store.append([some_append(n)]) == [Appended(n + 1)]
+        await store.release({0: 1}, owner=OWNER)
+        assert await take_shards(other, [0], owner="node-2#b") == [Acquired(0, 2, 3)]
+        assert await store.append([some_append(3)]) == [Fenced(2)]
+        assert await other.append([some_append(3, epoch=2)]) == [Appended(4)]
+
+    async def test_appends_that_come_alone_from_two_processes_build_on_each_other(
+        self, store: Store, other: Store
+    ) -> None:
+        for n in range(3):
+            assert await store.append([some_append(n)]) == [Appended(2 * n + 1)]
+            assert await other.append([some_append(n, stream="pool/b")]) == [Appended(2 * n + 2)]
+
+    async def test_nothing_is_stored_under_an_old_epoch_after_the_new_one_was_given(
+        self, store: Store, other: Store
+    ) -> None:
+        """The successor reads when it has its epoch, so what comes later would be lost to it."""
+        stores, epoch, sequence = (store, other), 1, 0
+        for number in range(_ROUNDS):
+            old, new = stores[number % 2], stores[1 - number % 2]
+            batches = [[some_append(sequence + n, epoch=epoch)] for n in range(4)]
+            appending = [asyncio.ensure_future(old.append(batch)) for batch in batches]
+            for _ in range(number % 7):
+                await asyncio.sleep(0)
+            (acquired,) = await new.acquire([0], owner=OWNER)
+            assert isinstance(acquired, Acquired)
+            results: list[AppendResult] = [result for each in await asyncio.gather(*appending) for result in each]
+            stored = [result.position for result in results if isinstance(result, Appended)]
+            assert all(position <= acquired.head for position in stored), f"round {number}: stored after the hand-over"
+            log = await new.read_log(0, after=0, limit=10_000)
+            assert len(log) == acquired.head == sequence + len(stored)
+            epoch, sequence = acquired.epoch, acquired.head
+
+    async def test_two_processes_under_one_epoch_build_on_each_other(self, store: Store, other: Store) -> None:
+        """Nobody should do that, but who does breaks nothing."""
+
+        async def write(store: Store, stream: str) -> None:
+            for number in range(_ROUNDS):
+                (result,) = await store.append([some_append(number, stream=stream)])
+                assert isinstance(result, Appended), result
+
+        await asyncio.gather(write(store, "pool/a"), write(other, "pool/b"))
+        log = await store.read_log(0, after=0, limit=1000)
+        assert [record.position for record in log] == list(range(1, 2 * _ROUNDS + 1))
+        assert await store.append([some_append(0, stream="pool/b")]) == [Conflict(_ROUNDS)]
+        assert await other.append([some_append(_ROUNDS, stream="pool/a")]) == [Appended(2 * _ROUNDS + 1)]
+        # Each has just written the stream itself, and must not go by what it remembers of that.
+        for more, writer in enumerate((store, other, store), 1):
+            assert await writer.append([some_append(_ROUNDS + more)]) == [Appended(2 * _ROUNDS + 1 + more)]
+        # Nor where it learns by another stream that the shard has gone on.
+        both = await other.append([some_append(_ROUNDS + 4), some_append(0, stream="pool/new")])
+        assert both == [Appended(2 * _ROUNDS + 5), Appended(2 * _ROUNDS + 6)]
+
+    async def test_messages_between_processes_are_all_delivered_once(self, store: Store, other: Store) -> None:
+        """The lane empties while the sender puts something into it: no message may be left without one."""
+
+        async def send() -> None:
+            for number in range(_ROUNDS):
+                await store.append([owing(sends=(Sending("pool/b", b"%d" % number),))])
+
+        async def receive() -> list[bytes]:
+            received: list[bytes] = []
+            while len(received) < _ROUNDS:
+                page = await other.read_due([0], until_us=1000, limit=9, skip=())
+                for number, call in (call for item in page.items for call in item.calls):
+                    settling = owing(stream="pool/b", shard=1, settles=Settlement("pool/a", number))
+                    assert isinstance((await other.append([settling]))[0], Appended)
+                    received.append(call)
+            return received
+
+        async with asyncio.timeout(30):
+            _, received = await asyncio.gather(send(), receive())
+        assert received == [b"%d" % number for number in range(_ROUNDS)]
+        page = await store.read_due([0], until_us=1000, limit=9, skip=())
+        assert not page.items
