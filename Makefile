@@ -94,15 +94,16 @@ test-seeds: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m 'long or randomized' \
 		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
-# Each gets a new environment, because pip keeps any installed version that satisfies the constraints.
-test-newest test-lowest: test-%: $(VENV)/.ready-to-develop
+# Each starts from a new environment with the locked versions, and then changes them.
+test-newest: VERSIONS = --upgrade --upgrade-strategy eager -e '.[dev]'
+test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.lowest_versions)
+test-newest test-lowest: test-%:
 	rm -rf build/$*
-	mkdir -p build/$*
-	$(BIN)/python -m tests.constraints $* >build/$*/constraints.txt
-	$(MAKE) VENV=build/$*/venv LOCK=build/$*/constraints.txt PYTHON=$(BIN)/python build/$*/venv/.ready-to-develop
+	$(MAKE) VENV=build/$* build/$*/.ready-to-develop
+	build/$*/bin/python -m pip install --quiet --disable-pip-version-check $(VERSIONS)
 	@echo 'Versions that differ from $(LOCK):'
-	@build/$*/venv/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
-	build/$*/venv/bin/python $(PYTEST) -m 'not long' $(PYTEST_ARGS)
+	@build/$*/bin/python -m pip freeze --exclude-editable | grep -vxFf $(LOCK) || echo none
+	build/$*/bin/python $(PYTEST) -m 'not long' $(PYTEST_ARGS)
 
 # Tracing slows the tests down, so they get more time. The report is printed even if a test fails.
 coverage: export COVERAGE_FILE := $(abspath build/coverage/data)

@@ -1,12 +1,7 @@
-"""Prints pip constraints for ``make test-newest`` and ``make test-lowest``.
-
-``newest`` constrains nothing. ``lowest`` pins each dependency that users install to its lower bound in pyproject.toml.
-Development tools are not pinned.
-"""
+"""Prints the lowest version that pyproject.toml allows for each dependency that users install: ``make test-lowest``."""
 
 from __future__ import annotations
 
-import argparse
 import tomllib
 from pathlib import Path
 
@@ -26,7 +21,4 @@ def lowest() -> list[str]:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("versions", choices=["newest", "lowest"])
-    if parser.parse_args().versions == "lowest":
-        print("\n".join(lowest()))
+    print("\n".join(lowest()))
