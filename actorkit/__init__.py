@@ -12,6 +12,7 @@ A line of this list imports only from lines below it, and siblings (``|``) never
     errors problems ids clock deadlines tracing logs
 """
 
+from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.cluster.member import Member
@@ -42,6 +43,8 @@ from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run
 from actorkit.workflow.steps import publish, step, step_key
+
+__version__ = "0.2.0"
 
 __all__ = [
     "Actor",

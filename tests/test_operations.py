@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from actorkit import ActorSystem, SystemSettings
+from actorkit._compat.settings import retired_defaults
 from actorkit.actor import ActorSettings, SupervisionStrategy
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
@@ -35,6 +36,8 @@ def settings(of: object) -> Iterator[tuple[str, Any]]:
     assert isinstance(of, msgspec.Struct | ActorSettings)
     for field in dataclasses.fields(of) if isinstance(of, ActorSettings) else msgspec.structs.fields(of):
         value = getattr(of, field.name)
+        if field.name in retired_defaults(type(of)):
+            continue
         if isinstance(value, msgspec.Struct):
             yield from settings(value)
         else:

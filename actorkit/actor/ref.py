@@ -8,6 +8,7 @@ from threading import get_ident
 from typing import Any, Generic, TypeVar
 
 from actorkit import logs
+from actorkit._compat.effects import tell_when_durable
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
 from actorkit.actor.mailbox import Ask, Mailbox
@@ -26,7 +27,8 @@ class ActorRef(Generic[M]):
 
     An actor that is spawned later under the same path is another actor: references to the first one do not reach it.
 
-    Entities send to entities only: within a command or query of one, the methods below raise ``RuntimeError`` at once.
+    Entities send to entities only: within a command or query of one, ``ask`` raises ``RuntimeError``. There, ``tell``
+    and ``send`` are deprecated, and deliver the message once the reply is durable.
     """
 
     __slots__ = ("mailbox", "path")
@@ -45,7 +47,8 @@ class ActorRef(Generic[M]):
         Raises ``Overloaded`` if the mailbox is full. To a stopped actor it is a dead letter.
         """
         if logs.here.decision is not None:
-            raise _too_early(self.path)
+            tell_when_durable(logs.here.decision, self, message)
+            return
         mailbox = self.mailbox
         if get_ident() != mailbox.thread:
             # Which loop runs takes a system call to find out, and on this thread no other one does.
@@ -66,7 +69,8 @@ class ActorRef(Generic[M]):
         these, the message was not and will not be handled. Cancelled, it may have got in.
         """
         if logs.here.decision is not None:
-            raise _too_early(self.path)
+            held: Coroutine[Any, Any, None] = tell_when_durable(logs.here.decision, self, message)
+            return held
         return self.mailbox.put_in_line(message, deadline_s)
 
     def ask(self, message: M, *, deadline_s: float = 5.0) -> asyncio.Future[Any]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+from actorkit._compat.settings import RetiredClusterSettings
 
 __all__ = ["ClusterSettings"]
 
 
-class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
     """Settings that decide how soon nodes notice that one is gone. All nodes have the same."""
 
     lease_s: float = 3.0

@@ -7,6 +7,7 @@ from collections.abc import Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
+from actorkit._compat.declarations import may_hide
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
@@ -60,7 +61,7 @@ class PersistentActor(Generic[S, E]):
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         for member in vars(cls):
-            if member in _OWN_NAMES:
+            if member in _OWN_NAMES and not may_hide(cls, member):
                 raise DeclarationError(
                     f"{cls.__qualname__}.{member} would hide what every persistent actor has under that name: "
                     "give it another"

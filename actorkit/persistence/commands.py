@@ -11,6 +11,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
+from actorkit._compat.declarations import as_plain_handler
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler, Kind
@@ -99,7 +100,9 @@ class HandlerDeclaration(Generic[A, P, R]):
     def __init__(self, kind: Kind, function: Callable[..., Any]) -> None:
         if not inspect.isfunction(function):
             raise DeclarationError(f"@{kind} decorates a plain method, and only once: not {function!r}")
-        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        if inspect.iscoroutinefunction(function):
+            function = as_plain_handler(kind, function)
+        elif inspect.isasyncgenfunction(function):
             raise DeclarationError(
                 f"{function.__qualname__} is a {kind} and async, but an entity decides at once and waits for "
                 "nobody: make it a plain def. What is to happen elsewhere it sends, as in "
@@ -126,7 +129,11 @@ class HandlerDeclaration(Generic[A, P, R]):
         return method
 
 
-def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]:
+@overload
+def command(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> HandlerDeclaration[A, P, R]: ...
+@overload
+def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
+def command(function: Callable[..., Any]) -> HandlerDeclaration[Any, Any, Any]:
     """Declares a method as a command: it looks at state and arguments, and decides: it may ``emit`` events, ``send``
     calls to others, and be ``remind``-ed of its own.
 
@@ -136,7 +143,11 @@ def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P
     return HandlerDeclaration("command", function)
 
 
-def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]:
+@overload
+def query(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> HandlerDeclaration[A, P, R]: ...
+@overload
+def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
+def query(function: Callable[..., Any]) -> HandlerDeclaration[Any, Any, Any]:
     """Declares a method as a query: it reads the state, and its answer is never stale.
 
     It is a plain ``def``. Emitting in it raises. The answer leaves once everything it saw is durable.

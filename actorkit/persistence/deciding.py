@@ -7,6 +7,7 @@ decision is known by thread, and what a handler leaves behind (a task, another t
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from traceback import format_tb
 from typing import Any, Final, Protocol
@@ -69,6 +70,8 @@ class Decision(msgspec.Struct, eq=False):
     ending: CallError | None = None
     """The error that the call ends with, if not with its reply."""
     over: bool = False
+    effects: Sequence[Callable[[], None]] = ()
+    """Messages to plain actors (deprecated), which leave with the reply."""
 
     # ---------------------------------------------------------------------------------- what handlers use as `context`
 

@@ -242,7 +242,11 @@ class Entity:
                 self.sequence += 1
             elif call.key is None and decision.settles is None and decision.note is None:
                 caller.progress = "queued"
-                self.answer_from_memory(caller, decision.reply, None, len(decision.encoded))
+                if decision.effects:
+                    self._hold(Answer(caller, decision.reply, None, self.sequence, effects=decision.effects))
+                    self.release()
+                else:
+                    self.answer_from_memory(caller, decision.reply, None, len(decision.encoded))
                 return
         try:
             outcome = None
@@ -250,6 +254,7 @@ class Entity:
                 outcome = encode_outcome(b"" if call.key is None else call.digest, decision.encoded)
             append = self._append(decision, outcome)
             answer = Answer(caller, decision.reply, None, self.sequence, append, False, is_last)
+            answer.effects = decision.effects
             if events and self.entity_type.published:
                 answer.views = [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
@@ -420,6 +425,10 @@ class Entity:
             self.services.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
         if answer.snapshot is not None:
             self.services.snapshots.save(answer.snapshot)
+        if answer.effects:
+            # Not at once: the decision may still be the current one.
+            for effect in answer.effects:
+                self.services.loop.call_soon(effect)
         if answer.ending is not None:
             answer.call.fail(answer.ending)
         elif answer.is_last:

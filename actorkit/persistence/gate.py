@@ -11,7 +11,7 @@ and "externally synchronous" I/O in Nightingale et al., "Rethink the Sync", 2006
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -46,6 +46,7 @@ class Answer(msgspec.Struct, eq=False):
     """The size of a query's reply that waits here, where it may be large."""
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
+    effects: Sequence[Callable[[], None]] = ()
 
 
 def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list[Call[Any]]]:

@@ -20,7 +20,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.persistence.signatures import Signature
 
-__all__ = ["DELIVERY", "Delivered", "delivered", "settlements_of"]
+__all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "Delivered", "delivered", "settlements_of"]
 
 
 class _Delivery:
@@ -32,6 +32,9 @@ class _Delivery:
 
 DELIVERY: Final = Handler("command", Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
 """The handler that every entity has, under the empty name."""
+
+BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
+"""Commands that the reminders of any entity may call, although no class declares them."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
@@ -50,7 +53,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         stored: StoredCall | None = None
         try:
             stored = decode_stored_call(data)
-            handler = entity_type.handlers.get(stored.handler)
+            handler = entity_type.handlers.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
             if handler is None or handler.kind != "command":
                 raise TypeError("it has no such command (any more)")
             args = handler.signature.decode_sent(stored.arguments, stored.digest)

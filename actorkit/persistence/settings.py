@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+from actorkit._compat.settings import RetiredPersistenceSettings
 
 __all__ = ["PersistenceSettings"]
 
 
-class PersistenceSettings(msgspec.Struct, frozen=True, kw_only=True):
+class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True):
     """Settings of persistent actors. Every limit has a reason; raise one only with the memory that it costs."""
 
     deadline_default_s: float = 5.0

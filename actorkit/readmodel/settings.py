@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+from actorkit._compat.settings import RetiredReadModelSettings
 
 __all__ = ["ReadModelSettings"]
 
 
-class ReadModelSettings(msgspec.Struct, frozen=True, kw_only=True):
+class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     """Settings for replicating published values to all nodes of a cluster."""
 
     flush_s: float = 0.01

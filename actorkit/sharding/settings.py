@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+from actorkit._compat.settings import RetiredShardingSettings
 
 __all__ = ["ShardingSettings"]
 
 
-class ShardingSettings(msgspec.Struct, frozen=True, kw_only=True):
+class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """Settings for owning shards, routing and delivering calls, and keeping entities in memory."""
 
     acquire_timeout_s: float = 3.0

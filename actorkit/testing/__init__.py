@@ -9,6 +9,7 @@ what the fixtures ``actor_system`` and ``simulated_cluster`` of the package's py
 needs pytest-asyncio.
 """
 
+from actorkit.testing import _compat  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
 from actorkit.testing.fakes import faked
 from actorkit.testing.given import Given, Then, given

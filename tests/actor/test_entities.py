@@ -1,4 +1,4 @@
-"""Entities send nothing to plain actors: it would leave before what they decide is durable."""
+"""Entities cannot ask plain actors: the message would leave before what they decide is durable."""
 
 from __future__ import annotations
 
@@ -39,17 +39,10 @@ class Talkative(PersistentActor[Notes, Noted]):
         return self.state.count
 
 
-@pytest.mark.parametrize(
-    "say",
-    [lambda ref: ref.tell("early"), lambda ref: ref.ask("early"), lambda ref: ref.send("early", deadline_s=1.0)],
-    ids=["tell", "ask", "send"],
-)
-async def test_a_command_that_talks_to_a_plain_actor_fails_and_nothing_of_it_remains(
-    say: Callable[[ActorRef[Any]], object],
-) -> None:
+async def test_a_command_that_asks_a_plain_actor_fails_and_nothing_of_it_remains() -> None:
     async with ActorSystem() as system:
         actor = Recorder()
-        Talkative.target, Talkative.say = system.spawn(lambda: actor, "plain"), say
+        Talkative.target, Talkative.say = system.spawn(lambda: actor, "plain"), lambda ref: ref.ask("early")
         entity = system.get(Talkative, "one")
         with pytest.raises(HandlerFailed) as failed:
             await entity.note()

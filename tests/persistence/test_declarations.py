@@ -192,8 +192,8 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
             gone = go
 
 
-def test_a_handler_that_waits_is_refused_and_told_the_way_out() -> None:
-    with pytest.raises(DeclarationError, match=r"go is a command and async.*make it a plain def.*self\.send"):
+def test_an_async_handler_is_deprecated_and_an_async_generator_is_refused() -> None:
+    with pytest.warns(DeprecationWarning, match=r"go with async def is deprecated: make it a plain def"):
 
         class Waiting(PersistentActor[Door, Opened]):
             @command
@@ -303,7 +303,7 @@ def test_what_others_would_not_see_as_it_is_cannot_be_published(value: Any) -> N
             Clock.since.shown(None, strictly=strictly)
 
 
-@pytest.mark.parametrize("name", ["get", "send", "state", "context", "version", "emit", "_pid"])
+@pytest.mark.parametrize("name", ["state", "attach", "emit", "_pid"])
 def test_a_handler_that_would_hide_something_of_every_actor_is_refused(name: str) -> None:
     def handler(self: Any) -> None: ...
 

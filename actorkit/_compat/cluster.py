@@ -1,0 +1,223 @@
+"""The former cluster API: ``ClusterNode``, the stream of membership events, and retired attributes of members."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from enum import IntEnum
+from typing import Any, Final, Self
+from weakref import WeakSet
+
+import msgspec
+
+from actorkit._compat.patching import extend
+from actorkit._compat.warning import deprecated
+from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Member, MemberChange, Status, changes
+from actorkit.remoting.tls import TlsContexts
+
+ROLES_LABEL: Final = "roles"
+
+
+class ClusterNode(msgspec.Struct, frozen=True, kw_only=True):
+    """Deprecated: pass ``listen``, ``advertise``, ``tls``, ``labels`` and ``owns`` to ``ActorSystem``."""
+
+    remoting: str = "127.0.0.1:9080"
+    advertise: str | None = None
+    seeds: tuple[str, ...] = ()
+    cluster: str = "actorkit"
+    secret: str | None = None
+    tls: TlsContexts | None = None
+    roles: tuple[str, ...] = ()
+    weight: float = 1.0
+    labels: dict[str, str] = {}
+
+    def options(self) -> dict[str, Any]:
+        """Return the arguments of ``ActorSystem`` that mean the same. The journal replaces seeds, name and secret."""
+        labels = {ROLES_LABEL: ",".join(self.roles), **self.labels} if self.roles else self.labels
+        owns = self.weight > 0
+        return {"listen": self.remoting, "advertise": self.advertise, "tls": self.tls, "labels": labels, "owns": owns}
+
+
+class Reachability(IntEnum):
+    """Deprecated: use ``Member.reachable``."""
+
+    REACHABLE = 0
+    SUSPECT = 1
+    UNREACHABLE = 2
+
+
+@extend(Member)
+class DeprecatedMember:
+    """Members that are added to ``Member``."""
+
+    @property
+    def roles(self: Any) -> tuple[str, ...]:
+        """Deprecated: use ``labels``."""
+        deprecated("Member.roles", "use Member.labels")
+        return tuple(filter(None, self.labels.get(ROLES_LABEL, "").split(",")))
+
+    @property
+    def weight(self: Any) -> float:
+        """Deprecated: use ``owns``."""
+        deprecated("Member.weight", "all owning nodes have the same weight; use Member.owns")
+        return float(self.owns)
+
+    @property
+    def reachability(self: Any) -> Reachability:
+        """Deprecated: use ``reachable``."""
+        deprecated("Member.reachability", "use Member.reachable")
+        return Reachability.REACHABLE if self.reachable else Reachability.UNREACHABLE
+
+
+class ClusterEvent(msgspec.Struct, frozen=True):
+    """A change of the cluster, as one node sees it."""
+
+
+class _MemberEvent(ClusterEvent, frozen=True):
+    member: Member
+
+
+class MemberJoined(_MemberEvent, frozen=True):
+    """The member is known and owns no shards yet."""
+
+
+class MemberUp(_MemberEvent, frozen=True):
+    """The member may own shards."""
+
+
+class MemberUnreachable(_MemberEvent, frozen=True):
+    """This node has lost its connection to the member."""
+
+
+class MemberReachable(_MemberEvent, frozen=True):
+    """This node is connected to the member again."""
+
+
+class MemberLeaving(_MemberEvent, frozen=True):
+    """The member is handing over its shards."""
+
+
+class MemberLeft(_MemberEvent, frozen=True):
+    """The member has stopped after leaving."""
+
+
+class MemberDown(_MemberEvent, frozen=True):
+    """The member has disappeared without leaving."""
+
+
+class EventsDropped(ClusterEvent, frozen=True):
+    """The reader was too slow and missed ``count`` events; ``members`` is the current membership."""
+
+    count: int
+    members: tuple[Member, ...]
+
+
+class ClusterFormed(ClusterEvent, frozen=True):
+    """No longer emitted: there are no seeds."""
+
+    seeds_heard: int
+    seeds: int
+
+
+class JoinRefused(ClusterEvent, frozen=True):
+    """No longer emitted: a node joins the cluster of its journal."""
+
+    by: str
+    why: str
+
+
+class MajorityLost(ClusterEvent, frozen=True):
+    """No longer emitted: membership needs no majority."""
+
+    visible: int
+    voters: int
+
+
+class MajorityGained(ClusterEvent, frozen=True):
+    """No longer emitted: membership needs no majority."""
+
+    visible: int
+    voters: int
+
+
+class Downed(ClusterEvent, frozen=True):
+    """No longer emitted: an excluded node joins again by itself."""
+
+    why: str
+
+
+_EVENTS: Final[dict[MemberChange, type[_MemberEvent]]] = {
+    MemberChange.JOINED: MemberJoined,
+    MemberChange.UP: MemberUp,
+    MemberChange.UNREACHABLE: MemberUnreachable,
+    MemberChange.REACHABLE: MemberReachable,
+    MemberChange.LEAVING: MemberLeaving,
+    MemberChange.GONE: MemberDown,
+}
+
+
+class EventStream(AsyncIterator[ClusterEvent]):
+    """The events for one reader. At most ``events_max`` of them wait."""
+
+    def __init__(self, events_max: int, members: Callable[[], tuple[Member, ...]]) -> None:
+        self._events: deque[ClusterEvent] = deque()
+        self._events_max = events_max
+        self._members = members
+        self._dropped = 0
+        self._ended = False
+        self._changed = asyncio.Event()
+
+    def put(self, event: ClusterEvent) -> None:
+        if self._dropped or len(self._events) >= self._events_max:
+            self._dropped += len(self._events) + 1
+            self._events.clear()
+        else:
+            self._events.append(event)
+        self._changed.set()
+
+    def end(self) -> None:
+        self._ended = True
+        self._changed.set()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ClusterEvent:
+        while not self._events and not self._dropped:
+            if self._ended:
+                raise StopAsyncIteration
+            self._changed.clear()
+            await self._changed.wait()
+        if self._dropped:
+            dropped, self._dropped = self._dropped, 0
+            return EventsDropped(dropped, self._members())
+        return self._events.popleft()
+
+
+class EventStreams:
+    """Turns the membership changes of one running node into events for all readers."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._seen = cluster.members
+        self._streams: WeakSet[EventStream] = WeakSet()
+        cluster.subscribe(self._changed)
+
+    def add(self, stream: EventStream) -> None:
+        self._streams.add(stream)
+
+    def end(self) -> None:
+        """End all streams, after the node has stopped."""
+        for stream in self._streams:
+            stream.put(MemberLeft(self._cluster.myself))
+            stream.end()
+        self._streams.clear()
+
+    def _changed(self) -> None:
+        before, self._seen = self._seen, self._cluster.members
+        for change, member in changes(before, self._seen):
+            has_left = change is MemberChange.GONE and member.status is Status.LEAVING
+            for stream in self._streams:
+                stream.put(MemberLeft(member) if has_left else _EVENTS[change](member))

@@ -1,0 +1,50 @@
+"""Class declarations of earlier releases: ``async def`` handlers, and handlers with names that are now reserved."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Final
+
+from actorkit._compat.warning import deprecated, removed
+
+__all__ = ["INSTEAD_OF_WAITING", "as_plain_handler", "may_hide"]
+
+INSTEAD_OF_WAITING: Final = (
+    'send the call instead, as in self.send(self.get(Wallet, "ann").deposit(5)), delay it with self.remind(...), or '
+    "move the code that needs a reply or does I/O into a @workflow"
+)
+
+_ONCE_FREE: Final = frozenset({"context", "entity_id", "forget", "get", "remind", "send", "version"})
+"""Members of ``PersistentActor`` that a subclass could override in 0.1, and that the framework itself never reads."""
+
+_YIELDS_MAX: Final = 10_000
+
+
+def as_plain_handler(kind: str, function: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
+    """Wrap an ``async def`` handler in a plain function that runs it to its end, and fails if it suspends."""
+    name = function.__qualname__
+    deprecated(f"Declaring the {kind} {name} with async def", "make it a plain def")
+
+    @wraps(function)
+    def plain(*args: Any, **kwargs: Any) -> Any:
+        coroutine = function(*args, **kwargs)
+        try:
+            # asyncio.sleep(0) yields None. It waits for nothing, so the handler can continue at once.
+            for _ in range(_YIELDS_MAX):
+                if coroutine.send(None) is not None:
+                    break
+        except StopIteration as end:
+            return end.value
+        coroutine.close()
+        raise RuntimeError(removed(f"Waiting in the {kind} {name}", INSTEAD_OF_WAITING))
+
+    return plain
+
+
+def may_hide(cls: type[Any], member: str) -> bool:
+    """Warn and return true if a persistent actor of 0.1 could define this member, which is reserved now."""
+    if member not in _ONCE_FREE:
+        return False
+    deprecated(f"The name {cls.__qualname__}.{member}", f"it hides PersistentActor.{member}, so rename it")
+    return True

@@ -1,0 +1,33 @@
+"""Messages from an entity's handler to a plain actor. They leave with the handler's reply, once it is durable."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from actorkit._compat.warning import deprecated
+from actorkit.errors import Overloaded
+from actorkit.logs import logger
+
+__all__ = ["tell_when_durable"]
+
+
+class _Done:
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+
+def tell_when_durable(decision: Any, ref: Any, message: object) -> Any:
+    """Add the message to the decision's effects, and return an awaitable that is already complete."""
+    advice = "it is lost in a crash; use self.send(...) to an entity, or tell the actor after the call has returned"
+    deprecated("A message from a handler to a plain actor", advice)
+
+    def tell() -> None:
+        try:
+            ref.tell(message)
+        except Overloaded as error:
+            logger(actor=ref.path).warning("actor.message_dropped", why=str(error))
+
+    decision.effects = decision.effects or []
+    decision.effects.append(tell)
+    return _Done()

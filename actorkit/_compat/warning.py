@@ -1,0 +1,29 @@
+"""The wording of deprecations and removals, and the line of user code that a warning points at."""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+
+__all__ = ["deprecated", "removed"]
+
+_GUIDE = "See docs/upgrading.md."
+
+
+def deprecated(what: str, advice: str) -> None:
+    """Emit a ``DeprecationWarning`` at the innermost line outside actorkit."""
+    level, frame = 1, inspect.currentframe()
+    while frame is not None:
+        file = frame.f_code.co_filename
+        # The warnings module does not count the frames of the import system.
+        if not ("importlib" in file and "_bootstrap" in file):
+            if str(frame.f_globals.get("__name__")).partition(".")[0] not in ("actorkit", "importlib"):
+                break
+            level += 1
+        frame = frame.f_back
+    warnings.warn(f"{what} is deprecated: {advice}. {_GUIDE}", DeprecationWarning, stacklevel=level)
+
+
+def removed(what: str, advice: str) -> str:
+    """Return the error message for something that could not be kept."""
+    return f"{what} is no longer supported: {advice}. {_GUIDE}"
