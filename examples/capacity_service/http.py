@@ -34,7 +34,7 @@ from examples.capacity_service.requests import (
     ReserveRequest,
 )
 from examples.capacity_service.streams import STREAMS, changes, end_streams
-from examples.capacity_service.times import from_us, parse_time, to_us
+from examples.capacity_service.times import from_us, parse_time, restore_plus, to_us
 from examples.capacity_service.tokens import BearerTokens, TokenError, decode_token, encode_token
 from examples.capacity_service.views import RecentAnswers
 
@@ -326,6 +326,7 @@ def _moment(request: web.Request) -> tuple[int | None, int | None]:
     if version is not None and _is_version(version) is None:
         raise Problem(400, "invalid-request", f"at_version is a whole number of at most {VERSION_MAX}, as in 0 or 12")
     try:
-        return None if version is None else int(version), None if moment is None else to_us(parse_time(moment))
+        time_us = None if moment is None else to_us(parse_time(restore_plus(moment)))
+        return None if version is None else int(version), time_us
     except ValueError as error:
         raise Problem(400, "invalid-request", f"at_time: {error}") from None

@@ -16,6 +16,7 @@ from aiohttp import web
 from actorkit import ActorSystem, SystemSettings
 from actorkit.errors import ConfigurationError, JournalError
 from examples.capacity_service.entity import Pool, PoolSettings
+from examples.capacity_service.files import read_text
 from examples.capacity_service.http import Stage, application
 from examples.capacity_service.settings import Address, NodeSettings
 from examples.capacity_service.tokens import BearerTokens
@@ -145,7 +146,7 @@ def _tokens(settings: NodeSettings) -> BearerTokens | None:
     if file is None:
         return None
     try:
-        return BearerTokens.parse(file.read_text(encoding="utf-8"))
+        return BearerTokens.parse(read_text(file))
     except (OSError, ValueError) as error:
         raise CannotStart(f"the tokens file {file} is of no use: {_reason(error)}") from error
 

@@ -18,7 +18,7 @@ from examples.capacity_service.answers import (
 )
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 from examples.capacity_service.requests import AvailabilityRequest, PoolRequest, ReleaseRequest, ReserveRequest
-from examples.capacity_service.times import TIME_PATTERN
+from examples.capacity_service.times import TIME_MAX_CHARS, TIME_PATTERN
 from examples.capacity_service.tokens import TOKEN_PATTERN
 
 __all__ = ["document"]
@@ -54,7 +54,7 @@ _POOL_ID: Final = _parameter("path", "pool_id", {"pattern": ID_PATTERN})
 _RESERVATION_ID: Final = _parameter("path", "reservation_id", {"pattern": RESERVATION_PATTERN})
 _AT: Final = (
     _parameter("query", "at_version", {"type": "integer", "minimum": 0, "maximum": 10**18 - 1}),
-    _parameter("query", "at_time", {"format": "date-time", "pattern": TIME_PATTERN, "maxLength": 27}),
+    _parameter("query", "at_time", {"format": "date-time", "pattern": TIME_PATTERN, "maxLength": TIME_MAX_CHARS}),
 )
 _ANY: Final = (400, 401, 403, 500, 503)
 _WRITE: Final = (*_ANY, 413, 415, 422, 429, 504)

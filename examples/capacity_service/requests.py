@@ -6,6 +6,7 @@ and that removes them.
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Annotated, Any, Final, Generic, TypeVar
@@ -22,7 +23,7 @@ from examples.capacity_service.ids import (
     RESERVATION_WORDS,
     split_full_id,
 )
-from examples.capacity_service.times import TIME_PATTERN, TIME_WORDS, parse_time
+from examples.capacity_service.times import TIME_MAX_CHARS, TIME_PATTERN, TIME_WORDS, parse_time, restore_plus
 from examples.capacity_service.views import Filter
 
 __all__ = ["AvailabilityRequest", "Body", "PoolRequest", "ReleaseRequest", "ReserveRequest", "parse_query"]
@@ -31,7 +32,7 @@ T = TypeVar("T")
 
 Id = Annotated[str, Meta(pattern=ID_PATTERN, min_length=1, max_length=128)]
 ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN, min_length=3, max_length=258)]
-Time = Annotated[str, Meta(pattern=TIME_PATTERN, max_length=27, extra_json_schema={"format": "date-time"})]
+Time = Annotated[str, Meta(pattern=TIME_PATTERN, max_length=TIME_MAX_CHARS, extra_json_schema={"format": "date-time"})]
 Text = Annotated[str, Meta(min_length=1, max_length=256)]
 Capacity = Annotated[int, Meta(ge=0, le=1_000_000_000)]
 Quantity = Annotated[int, Meta(ge=1, le=1_000_000)]
@@ -124,8 +125,12 @@ class Body(Generic[T]):
     def decode(self, body: bytes) -> T:
         """Raises ``Problem`` that says what is wrong, and where."""
         try:
-            return self._decode(body)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+                return self._decode(body.decode("utf-16"))
+            return self._decode(body.removeprefix(BOM_UTF8))
+        except UnicodeDecodeError:
+            raise Problem(400, "invalid-request", "the body is not UTF-8") from None
+        except (msgspec.MsgspecError, RecursionError) as error:
             raise _invalid("body", error) from None
 
 
@@ -134,6 +139,8 @@ def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
     asked: dict[str, Any] = {name: query[name] for name in AvailabilityRequest.__struct_fields__ if name in query}
     if "pool_ids" in asked:
         asked["pool_ids"] = asked["pool_ids"].split(",")
+    for name in asked.keys() & {"starts_before", "ends_after"}:
+        asked[name] = restore_plus(asked[name])
     try:
         if "labels" in asked:
             asked["labels"] = msgspec.json.decode(asked["labels"])

@@ -11,6 +11,8 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
+from examples.capacity_service.files import read_text
+
 __all__ = ["Address", "NodeSettings", "Seconds", "option", "parse_address", "read_config"]
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -89,10 +91,10 @@ def read_config(context: click.Context, param: click.Parameter, value: Path | No
     if value is None:
         return None
     try:
-        keys = tomllib.loads(value.read_text(encoding="utf-8"))
+        keys = tomllib.loads(read_text(value))
     except OSError as error:
         raise click.BadParameter(f"{value} cannot be read: {error.strerror}", context, param) from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except (ValueError, RecursionError) as error:
         raise click.BadParameter(f"{value} is not TOML: {error}", context, param) from None
     context.default_map = {**(context.default_map or {}), **_defaults(context, param, value, keys)}
     return value

@@ -1,4 +1,4 @@
-"""Times as clients write them: RFC 3339 in UTC, ending in ``Z``, with at most six decimals."""
+"""Times as clients write them: RFC 3339 with ``Z`` or any UTC offset, and at most six decimals."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-__all__ = ["TIME_PATTERN", "TIME_WORDS", "from_us", "parse_time", "to_us"]
+__all__ = ["TIME_MAX_CHARS", "TIME_PATTERN", "TIME_WORDS", "from_us", "parse_time", "restore_plus", "to_us"]
 
 _TIME: Final = (
     r"[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])"
-    r"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,6})?Z"
+    r"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,6})?"
+    r"(?:Z|[+-](?:[01][0-9]|2[0-3]):[0-5][0-9])"
 )
+TIME_MAX_CHARS: Final = len("2026-01-31T12:00:00.000000+01:00")
 TIME_PATTERN: Final = rf"^{_TIME}\Z"
-TIME_WORDS: Final = "a time in UTC such as 2026-01-31T12:00:00Z, with at most six decimals"
+TIME_WORDS: Final = "a time such as 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00, with at most six decimals"
 
 _matches: Final = re.compile(_TIME).fullmatch
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -21,13 +23,20 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 def parse_time(text: str) -> datetime:
-    """Raises ``ValueError`` where the text is not a time, or is of a day that does not exist."""
+    """Returns the time in UTC. Raises ``ValueError`` for any other text, and for a day that does not exist."""
     if _matches(text) is None:
         raise ValueError(f"expected {TIME_WORDS}")
     try:
-        return datetime.fromisoformat(text)
+        return datetime.fromisoformat(text).astimezone(UTC)
     except ValueError:
         raise ValueError("expected the time of a day that exists") from None
+    except OverflowError:
+        raise ValueError("expected a time that is within the years 1 to 9999 in UTC") from None
+
+
+def restore_plus(text: str) -> str:
+    """Repairs a time from a query string, where the ``+`` of an offset arrives as a space unless it was encoded."""
+    return f"{text[:-6]}+{text[-5:]}" if text[-6:-5] == " " else text
 
 
 def to_us(time: datetime) -> int:

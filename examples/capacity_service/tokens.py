@@ -71,7 +71,7 @@ class BearerTokens:
     @classmethod
     def parse(cls, text: str) -> BearerTokens:
         """One token a line; empty lines and those that begin with # do not count. Raises ``ValueError``."""
-        tokens = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
+        tokens = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
         wrong = next((number for number, token in enumerate(tokens, 1) if _is_bearer(token) is None), None)
         if not tokens or wrong is not None:
             raise ValueError(f"token {wrong} is none: letters, digits and ._~+/- are" if tokens else "it has no token")

@@ -38,7 +38,9 @@ def compacted(rows: Iterable[Mapping[str, str]]) -> Iterator[tuple[str, ...]]:
 def compact(original: Path) -> None:
     """Reads the published CSV file (plain or gzipped) and writes the compact copy beside this script."""
     content = original.read_bytes()
-    rows = csv.DictReader(io.StringIO((gzip.decompress(content) if original.suffix == ".gz" else content).decode()))
+    rows = csv.DictReader(
+        io.StringIO((gzip.decompress(content) if original.suffix == ".gz" else content).decode("utf-8-sig"))
+    )
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMNS)
