@@ -1,15 +1,17 @@
 # docker build -t capacity-service -f deploy/Dockerfile .
 FROM python:3.12-slim
 
-WORKDIR /app
-COPY pyproject.toml README.md LICENSE pytest_actorkit.py ./
+WORKDIR /src
+COPY pyproject.toml README.md LICENSE _actorkit_main.py pytest_actorkit.py ./
 COPY actorkit actorkit
-COPY examples examples
+COPY examples/capacity_service examples/capacity_service
 RUN pip install --no-cache-dir '.[postgres]' && useradd --uid 10001 node
 
 USER 10001
+WORKDIR /app
 ENV ACTORKIT_HTTP=0.0.0.0:8080
 EXPOSE 8080
 # The process gets signals itself: SIGTERM makes it leave the cluster.
-ENTRYPOINT ["python", "-m", "examples.capacity_service"]
+# For an application of your own, copy it to /app and use ENTRYPOINT ["actorkit", "node", "shop.domain"], without CMD.
+ENTRYPOINT ["actorkit", "demo"]
 CMD ["node"]

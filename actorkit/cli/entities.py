@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from base64 import b64decode
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
-from importlib import import_module
 from typing import Any
 
 import click
 import msgspec
 
+from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
@@ -85,13 +84,11 @@ def history(entity: str, at: str | None, as_json: bool, journal: str) -> None:
 
 def _class_of(type: str, forms: Any) -> EntityType | None:
     """The class of an entity type, if it can be imported; else says on stderr why not."""
-    # As Python itself does for a module that it runs.
-    sys.path.insert(0, "")
     why = "its class is in a program that is run itself: move it to a module of its own"
     for module in modules_of(type, forms):
         try:
-            import_module(module)
-        except Exception as error:  # noqa: BLE001 - whatever that module does
+            import_user_module(module)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
             why = f"its class is in {module}, which cannot be imported from here: {error!r}"
             continue
         if (declared := declared_types(()).get(type)) is not None:

@@ -7,9 +7,12 @@ from typing import Any
 
 import click
 
+from actorkit._util.terminal import printable
+from actorkit.cli.demo import demo
 from actorkit.cli.entities import entities, history
 from actorkit.cli.journal import journal
 from actorkit.cli.messages import messages
+from actorkit.cli.node import node
 from actorkit.cli.nodes import drain, members, shards, top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.runs import runs
@@ -24,21 +27,40 @@ class _Commands(click.Group):
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
+        except click.ClickException as error:
+            if (safe := printable(error.message, keep_newlines=True)) == error.message:
+                raise
+            escaped = click.UsageError(safe) if isinstance(error, click.UsageError) else click.ClickException(safe)
+            raise escaped from error
         except ActorkitError as error:
-            raise click.ClickException(str(error)) from error
+            raise click.ClickException(printable(str(error), keep_newlines=True)) from error
         except OSError as error:
             if error.errno == errno.EPIPE:
                 raise  # whoever reads has had enough, which click knows
-            raise click.ClickException(str(error)) from error
+            raise click.ClickException(printable(str(error))) from error
 
 
 @click.group(cls=_Commands)
 def main() -> None:
-    """Looks at a running cluster, and operates it.
+    """Runs nodes, and inspects and operates a cluster.
 
     It finds the nodes by their journal: --journal, or ACTORKIT_JOURNAL.
     """
 
 
-for command in (members, shards, drain, top, entities, history, messages, runs, projection, letters, journal):
+for command in (
+    node,
+    demo,
+    members,
+    shards,
+    drain,
+    top,
+    entities,
+    history,
+    messages,
+    runs,
+    projection,
+    letters,
+    journal,
+):
     main.add_command(command)

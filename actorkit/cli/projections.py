@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 import time
 from collections.abc import Awaitable, Callable
-from importlib import import_module
 from typing import Any
 
 import click
 from prometheus_client import start_http_server
 
 from actorkit import logs
+from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError
 from actorkit.journal.protocols import Store
@@ -83,9 +82,8 @@ def projection() -> None:
 def _declared(name: str) -> Any:
     """Imports what ``module:Name`` means."""
     module, _, attribute = name.partition(":")
-    sys.path.insert(0, "")
     try:
-        found = getattr(import_module(module), attribute)
+        found = getattr(import_user_module(module), attribute)
     except (ImportError, ValueError, AttributeError) as error:
         raise click.UsageError(
             f"{name} is not there ({error}): expected MODULE:NAME, such as pools:Occupancy"

@@ -12,7 +12,7 @@ from types import FrameType
 
 def _end(number: int, frame: FrameType | None) -> None:
     """Nothing has begun yet, so there is nothing to leave."""
-    os._exit(0)
+    os._exit(128 + number if sys.argv[1:2] == ["replay"] else 0)
 
 
 if __name__ == "__main__":

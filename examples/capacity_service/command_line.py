@@ -1,4 +1,4 @@
-"""The command line: ``python -m examples.capacity_service node`` and its siblings."""
+"""The command line: ``actorkit demo``, or ``python -m examples.capacity_service`` in a clone."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import asyncio
 import io
 import re
 import secrets
+import signal
 import socket
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
 from examples.capacity_service.local_cluster import run_local_cluster
 from examples.capacity_service.node import CannotStart, Node, run_until_signal
+from examples.capacity_service.program import IN_A_CLONE, Program
 from examples.capacity_service.replay import replay
 from examples.capacity_service.settings import NodeSettings, Seconds, option, parse_address, read_config
 
@@ -31,7 +34,10 @@ _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 
 @click.group()
 def cli() -> None:
-    """The capacity service: sells a limited capacity without ever overselling it."""
+    """The capacity service: sells a limited capacity without ever overselling it.
+
+    Without a command it runs `cluster`, which starts three nodes with HTTP on the ports 8080 to 8082.
+    """
 
 
 def _default_name() -> str:
@@ -153,14 +159,16 @@ def node(**options: Any) -> None:
     help="The first node's HTTP port; then the next.",
 )
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
-def cluster(nodes: int, base_http: int, journal: str) -> None:
+@click.pass_obj
+def cluster(program: Program | None, nodes: int, base_http: int, journal: str) -> None:
     """Starts several nodes as processes on this machine.
 
     Ctrl-C or SIGTERM stops them all; a second one ends them at once.
     """
     log = LogWriter(sys.stderr)
+    running = run_local_cluster(nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE)
     try:
-        status = asyncio.run(run_local_cluster(nodes, base_http, journal, lambda line: log.write(f"{line}\n")))
+        status = asyncio.run(running)
     except ValueError as error:
         raise click.ClickException(str(error)) from error
     raise SystemExit(status)
@@ -188,7 +196,7 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
 
         from examples.capacity_service.analytics import run
     except ModuleNotFoundError as error:
-        raise click.ClickException(f"this needs {error.name}: pip install '.[tables]' duckdb") from error
+        raise click.ClickException(f"this needs {error.name}: pip install 'sqlalchemy[asyncio]' duckdb") from error
     logs.configure(level="WARNING")
     try:
         asyncio.run(run(journal, database, parquet, every, once, click.echo))
@@ -199,15 +207,19 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
 cli.add_command(replay)
 
 
-def main() -> int:
+def main(arguments: Sequence[str] | None = None, program: Program = IN_A_CLONE) -> int:
     """Errors are one line on stderr, and a status other than 0."""
+    given = list(sys.argv[1:] if arguments is None else arguments)
+    if not given or (given[0].startswith("-") and given[0] != "--help"):
+        given.insert(0, "cluster")
+    if given[0] == "replay":
+        # Signals end the servers with status 0, but an interrupted replay has not passed.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
     try:
-        return int(cli.main(prog_name="python -m examples.capacity_service", standalone_mode=False) or 0)
-    except click.exceptions.NoArgsIsHelpError as error:
-        click.echo(error.format_message(), err=True)
-        return 2
+        return int(cli.main(given, prog_name=program.name, standalone_mode=False, obj=program) or 0)
     except click.ClickException as error:
-        click.echo(f"capacity_service: {' '.join(error.format_message().split())}", err=True)
+        click.echo(f"{program.error_prefix}: {' '.join(error.format_message().split())}", err=True)
         return error.exit_code
     except click.Abort:
         return 130

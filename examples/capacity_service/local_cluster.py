@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 import signal
-import sys
 from asyncio.subprocess import Process
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from examples.capacity_service.program import IN_A_CLONE, Program
 from examples.capacity_service.settings import Address
 
 __all__ = ["run_local_cluster"]
@@ -28,7 +27,24 @@ def _from_anywhere(journal: str) -> str:
     return f"sqlite:///{quote(str(Path.cwd()))}/{file}"
 
 
-async def run_local_cluster(nodes: int, base_http: int, journal: str, say: Callable[[str], None]) -> int:
+def _things_to_try(program: Program, urls: list[str]) -> str:
+    post = "-H 'content-type: application/json' -d"
+    return f"""\
+Starting {len(urls)} node{"s" * (len(urls) > 1)}; stop with Ctrl-C. Try in another terminal:
+
+  curl {urls[0]}/rpc/pools {post} '{{"pool_id": "gpu-a100", "capacity": 8}}'
+  curl {urls[-1]}/rpc/reserve {post} '{{"pool_id": "gpu-a100", "quantity": 3}}'
+  curl {urls[0]}/rpc/pools/gpu-a100
+
+Or replay 119,390 real hotel bookings, and end a node with kill -9 meanwhile:
+
+  {program.hint("replay", "--url", ",".join(urls))}
+"""
+
+
+async def run_local_cluster(
+    nodes: int, base_http: int, journal: str, say: Callable[[str], None], program: Program = IN_A_CLONE
+) -> int:
     """Returns once all nodes have ended: the first status that is not 0, if there is one.
 
     SIGTERM and SIGINT are passed on; a second one ends the nodes at once. A node that ends by itself is told of, and
@@ -38,11 +54,11 @@ async def run_local_cluster(nodes: int, base_http: int, journal: str, say: Calla
         raise ValueError(f"--base-http is at most {_PORT_MAX - nodes + 1} for {nodes} nodes: ports end there")
     processes: dict[str, Process] = {}
     commands: dict[str, list[str]] = {}
-    stopping = False
+    signals = 0
 
     def pass_on(number: int) -> None:
-        nonlocal stopping
-        stopping = True
+        nonlocal signals
+        signals += 1
         for process in processes.values():
             with suppress(ProcessLookupError):
                 process.send_signal(number)
@@ -51,8 +67,10 @@ async def run_local_cluster(nodes: int, base_http: int, journal: str, say: Calla
         status = await process.wait()
         if status < 0:  # by a signal: as shells have it, since -9 would become 247
             status = 128 - status
-        if not stopping:
-            say(f"{name} has ended with status {status}; start it again with: {shlex.join(command)}")
+        if signals == 1 and status in (128 + signal.SIGINT, 128 + signal.SIGTERM):
+            return 0  # Python was still starting, so the node had nothing to hand over
+        if not signals:
+            say(f"{name} has ended with status {status}; start it again with: {program.hint(*command)}")
         return status
 
     loop = asyncio.get_running_loop()
@@ -60,12 +78,18 @@ async def run_local_cluster(nodes: int, base_http: int, journal: str, say: Calla
         loop.add_signal_handler(signum, pass_on, signum)
     # The terminal is closed: the nodes, in sessions of their own, would not hear of it.
     loop.add_signal_handler(signal.SIGHUP, pass_on, signal.SIGTERM)
-    for number in range(nodes):
-        name, http = f"n{number + 1}", Address(_HOST, base_http + number)
-        command = [sys.executable, "-m", "examples.capacity_service", "node", "--name", name, "--http", str(http)]
-        command += ["--journal", _from_anywhere(journal)]
-        commands[name] = command
+    addresses = [Address(_HOST, base_http + number) for number in range(nodes)]
+    say(_things_to_try(program, [f"http://{address}" for address in addresses]))
+    for number, http in enumerate(addresses, 1):
+        name = f"n{number}"
+        commands[name] = ["node", "--name", name, "--http", str(http), "--journal", _from_anywhere(journal)]
         # In a session of its own, so that Ctrl-C reaches it once, from here.
-        processes[name] = await asyncio.create_subprocess_exec(*command, start_new_session=True)
+        processes[name] = await asyncio.create_subprocess_exec(
+            *program.command, *commands[name], start_new_session=True
+        )
+        if signals:  # the signal came while this process was starting
+            with suppress(ProcessLookupError):
+                processes[name].terminate()
+            break
     statuses = await asyncio.gather(*(ended(name, process, commands[name]) for name, process in processes.items()))
     return next((status for status in statuses if status), 0)

@@ -135,7 +135,10 @@ def replay(
         stream = command_stream(parse_bookings(lines), by=PoolsBy(pools), limit=limit)
     expected = recompute(stream, {pool: capacity.capacity(peak) for pool, peak in peak_demand(stream).items()})
     with ExitStack() as stack:
-        opened = stack.enter_context(report.open("wb")) if report is not None else None
+        try:
+            opened = stack.enter_context(report.open("wb")) if report is not None else None
+        except OSError as error:
+            raise click.ClickException(f"the report {report} cannot be written: {error.strerror}") from error
         try:
             driver, client, asked, took_s = _run(
                 _replay(console, urls, stream, expected, concurrency, speed, patience, prefix, reads, opened)

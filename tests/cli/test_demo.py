@@ -1,0 +1,113 @@
+"""``actorkit demo``, in a clone and from the wheel."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+import sys
+import tomllib
+import venv
+import zipfile
+from importlib.metadata import distribution
+from pathlib import Path
+
+import psutil
+import pytest
+from click.testing import CliRunner
+from packaging.requirements import Requirement
+
+from actorkit.cli.main import main
+from examples.capacity_service.command_line import cli
+from examples.capacity_service.program import Program
+from tests.capacity_service.test_node_process import three_free_ports
+from tests.cli.processes import PROJECT, finished, started, write_shop
+
+
+@pytest.mark.parametrize("command", [[], ["node"], ["cluster"], ["analytics"]])
+def test_the_demo_has_the_commands_and_options_of_the_example(command: list[str]) -> None:
+    shown = CliRunner().invoke(main, ["demo", *command, "--help"])
+    assert shown.exit_code == 0
+    assert shown.stdout.startswith(" ".join(["Usage: actorkit demo", *command]))
+    example = CliRunner().invoke(cli, [*command, "--help"], prog_name="actorkit demo")
+    assert shown.stdout.split() == example.stdout.split()
+
+
+def test_a_wrong_option_of_the_demo_is_one_line() -> None:
+    shown = CliRunner().invoke(main, ["demo", "--nodes", "0"])
+    assert shown.exit_code == 2
+    assert shown.stderr.startswith("actorkit demo: Invalid value for '--nodes'")
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("postgresql://ann:s3c@r/et@db/shop", "postgresql://ann:***@db/shop"),
+        ("postgresql://db/shop?password=s3cret&schema=a", "postgresql://db/shop?password=***&schema=a"),
+        ("postgresql://ann@db:5432/shop", "postgresql://ann@db:5432/shop"),
+        ("sqlite:////my files/a.db", "sqlite:////my files/a.db"),
+    ],
+)
+def test_a_hint_has_no_password(url: str, shown: str) -> None:
+    hint = Program("shop", ("/bin/shop",), "shop").hint("--journal", url)
+    assert shlex.split(hint) == ["/bin/shop", "--journal", shown]
+
+
+def install_wheel(directory: Path) -> Path:
+    """Installs the wheel into a new environment with links to the base dependencies only. Returns the script."""
+    subprocess.run(
+        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory], cwd=PROJECT, check=True
+    )
+    [wheel] = directory.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
+    assert top_level == {"actorkit", "_actorkit_main.py", "pytest_actorkit.py"}
+    venv.create(directory / "env", symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", directory / "env/bin/python"]
+    subprocess.run([*pip, "install", "--no-deps", "--no-index", "--ignore-installed", wheel], check=True)
+    [site] = directory.glob("env/lib/*/site-packages")
+    wanted = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
+    while wanted:
+        requirement = Requirement(wanted.pop())
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            found = distribution(requirement.name)
+            wanted += found.requires or []
+            for name in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+                if not (site / name).exists():
+                    (site / name).symlink_to(found.locate_file(name))
+    return directory / "env/bin/actorkit"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_the_wheel_runs_the_demo_and_a_node_outside_the_checkout(tmp_path: Path) -> None:
+    actorkit, home = str(install_wheel(tmp_path)), tmp_path / "home"
+    (home / "examples").mkdir(parents=True)
+    (home / "examples" / "__init__.py").write_text("raise SystemExit('the examples of the user were imported')")
+    port = three_free_ports()
+    urls = [f"http://127.0.0.1:{port + number}" for number in range(3)]
+    with started([actorkit, "demo", "--base-http", str(port)], home, installed=True) as demo:
+        assert sorted(demo.stdout.readline() for _ in urls) == [f"n{n} serves {url}\n" for n, url in enumerate(urls, 1)]
+        hint = shlex.split(next(line for line in demo.stderr if " replay --url " in line))
+        assert hint == [actorkit, "demo", "replay", "--url", ",".join(urls)]
+        replay = finished([*hint, "--limit", "50"], home, installed=True)
+        assert replay.returncode == 0, replay.stderr
+        assert "0 differences" in replay.stdout
+        psutil.Process(demo.pid).children()[0].terminate()
+        assert f"start it again with: {actorkit} demo node --name n" in next(x for x in demo.stderr if "again" in x)
+        demo.terminate()
+        demo.communicate()
+    assert demo.returncode == 0
+
+    journal = "--journal", "sqlite:///capacity.db"
+    pool = finished([actorkit, "entities", "pool", *journal], home, installed=True).stdout.split()[0]
+    history = finished([actorkit, "history", f"pool/{pool}", "--json", *journal], home, installed=True)
+    assert json.loads(history.stdout.splitlines()[0])["state"]["capacity"] > 0
+    analytics = finished([actorkit, "demo", "analytics", "--once"], home, installed=True)
+    assert (analytics.returncode, "pip install" in analytics.stderr) == (1, True)
+
+    write_shop(home)
+    with started([actorkit, "node", "shop.domain", "--journal", "sqlite:///shop.db"], home, installed=True) as node:
+        assert node.stdout.readline().endswith(" runs checkout, shop-item\n")
+        node.terminate()
+        assert node.wait() == 0
