@@ -3,12 +3,33 @@
 from __future__ import annotations
 
 import ast
+import configparser
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 PROJECT = Path(__file__).parent.parent
+
+IMPURE_CALLS = {"open", "input", "print", "datetime.now", "datetime.utcnow", "datetime.today", "date.today"}
+IMPURE_CALLS |= {f"{module}uuid{version}" for module in ("", "uuid.") for version in (1, 4)}
+"""I/O, clocks and randomness that need no import, or come from a module that also has harmless types."""
+
+
+def test_protocol_logic_calls_nothing_impure() -> None:
+    contracts = configparser.ConfigParser()
+    contracts.read(PROJECT / ".importlinter")
+    found = []
+    for module in contracts["importlinter:contract:pure"]["source_modules"].split():
+        path = PROJECT / module.replace(".", "/")
+        for file in sorted(path.rglob("*.py")) if path.is_dir() else [path.with_suffix(".py")]:
+            found += [
+                f"{file.relative_to(PROJECT)}:{node.lineno} calls {ast.unparse(node.func)}"
+                for node in ast.walk(ast.parse(file.read_text()))
+                if isinstance(node, ast.Call) and ast.unparse(node.func) in IMPURE_CALLS and file.stem != "__main__"
+            ]
+    assert found == []
+
 
 DOCUMENTED = {"_getframe", "_get_running_loop", "_set_running_loop"}
 """Names of the standard library that are for everybody, whatever they look like."""
