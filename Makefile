@@ -128,6 +128,7 @@ nemesis: $(VENV)/.ready-to-develop
 check: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check $(LINTED)
 	$(BIN)/python -m ruff format --check $(LINTED)
+	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m mypy
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 
