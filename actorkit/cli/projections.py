@@ -40,14 +40,18 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         from sqlalchemy.exc import SQLAlchemyError
 
         from actorkit.projection import kept
+        from actorkit.projection.engine import engine_of
+        from actorkit.projection.migrations import migrate
     except ModuleNotFoundError as error:
         raise click.ClickException(f"tables need {error.name}: pip install 'actorkit[tables]'") from error
 
     async def run() -> None:
-        engine = kept.engine_of(url)
+        engine = engine_of(url)
         try:
-            if not creates and not await kept.has_projections(engine):
-                raise click.ClickException(f"{engine.url!r} has no projections")
+            if not creates:
+                if not await kept.has_projections(engine):
+                    raise click.ClickException(f"{engine.url!r} has no projections")
+                await migrate(engine)
             await work(engine, kept)
         finally:
             await engine.dispose()

@@ -1,28 +1,26 @@
-"""The bookkeeping beside the tables of projections, and the databases where all of it is."""
+"""The bookkeeping tables of projections. A change to them needs a step in ``migrations.py``."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import sqlalchemy as sa
-from sqlalchemy import event
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.sql.base import Executable
-
-from actorkit.errors import ConfigurationError
 
 __all__ = [
     "CURSOR",
     "LETTER",
     "OWN",
+    "SCHEMA",
     "STATE",
     "WAITING",
-    "engine_of",
+    "exclusive",
     "has_projections",
     "is_passing",
     "show",
@@ -31,6 +29,10 @@ __all__ = [
 
 OWN: Final = sa.MetaData()
 """The bookkeeping beside the tables."""
+SCHEMA: Final = sa.Table(
+    "actorkit_projection_schema", OWN, sa.Column("version", sa.Integer, primary_key=True, autoincrement=False)
+)
+"""One row: the schema version of the bookkeeping. Version 1 did not have this table."""
 STATE: Final = sa.Table(
     "actorkit_projection",
     OWN,
@@ -41,6 +43,9 @@ STATE: Final = sa.Table(
     sa.Column("journal", sa.Text, nullable=False),
     sa.Column("state", sa.Text, nullable=False),
     sa.Column("shown", sa.Boolean, nullable=False),
+    sa.Column("problem", sa.Text, nullable=False, server_default=""),
+    sa.Column("ordered", sa.Boolean, nullable=False, server_default=sa.false()),
+    sa.Column("json_columns", sa.JSON(none_as_null=True)),
 )
 """Each version of each projection: the names under which its tables are shown, the events that some release of it
 takes, and the journal that it follows. It is ``filling``, ``complete`` or ``paused``; and ``shown``, or another is."""
@@ -52,6 +57,7 @@ CURSOR: Final = sa.Table(
     sa.Column("shard", sa.Integer, primary_key=True, autoincrement=False),
     sa.Column("position", sa.BigInteger, nullable=False),
     sa.Column("mover", sa.Text, nullable=False, server_default=""),
+    sa.Column("digest", sa.Text, nullable=False, server_default=""),
 )
 """Up to which position of each shard's log a projection has everything, and which transaction has moved it there."""
 LETTER: Final = sa.Table(
@@ -78,8 +84,7 @@ anew. ``time`` is that of the last attempt. An id means one event, for ever: who
 WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
 
-_LOCKED_MAX_S: Final = 30.0
-"""The longest time that SQLite waits for other writers."""
+_SCHEMA_LOCK: Final = int.from_bytes(b"aktables")
 _PASSING: Final = frozenset({"08", "40", "53", "55", "57", "58", "XX"})
 """Classes of PostgreSQL's errors: connections, deadlocks, resources, locks, operators, the system."""
 _READ_ONLY: Final = "25006"
@@ -98,31 +103,22 @@ def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> Executab
     return statement.on_conflict_do_update(index_elements=keys, set_=others)  # type: ignore[no-any-return]
 
 
+@asynccontextmanager
+async def exclusive(engine: AsyncEngine) -> AsyncGenerator[AsyncConnection]:
+    """Opens a transaction for schema changes. It is atomic on both databases, and only one runs at a time."""
+    async with engine.begin() as db:
+        if db.dialect.name == "sqlite":
+            # The driver does not begin a transaction for DDL.
+            await db.exec_driver_sql("BEGIN IMMEDIATE")
+        else:
+            await db.execute(sa.select(sa.func.pg_advisory_xact_lock(sa.literal(_SCHEMA_LOCK, sa.BigInteger))))
+            # DDL that waits for a long query blocks all later queries, so it gives up and is retried.
+            await db.exec_driver_sql("SET LOCAL lock_timeout = '5s'")
+        yield db
+
+
 def _quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
-
-
-def engine_of(url: str) -> AsyncEngine:
-    """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
-    scheme, separator, rest = url.partition("://")
-    driver = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "postgres": "postgresql+asyncpg"}
-    if not separator or scheme not in driver:
-        raise ConfigurationError(
-            f"{url!r} is no database for tables: there are sqlite:///file.db and postgresql://host/db"
-        )
-    if scheme != "sqlite":
-        return create_async_engine(f"{driver[scheme]}://{rest}")
-    engine = create_async_engine(f"{driver[scheme]}://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
-    event.listen(engine.sync_engine, "connect", _set_up_sqlite)
-    return engine
-
-
-def _set_up_sqlite(connection: Any, _: object) -> None:
-    """Readers hold up nobody. What a loss of power takes is taken together, rows and cursors: it is made anew."""
-    cursor = connection.cursor()
-    cursor.execute("PRAGMA journal_mode = WAL")
-    cursor.execute("PRAGMA synchronous = NORMAL")
-    cursor.close()
 
 
 def is_passing(error: Exception) -> bool:

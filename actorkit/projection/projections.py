@@ -16,8 +16,9 @@ from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.projection.engine import engine_of
 from actorkit.projection.filler import EventSource, Filler, ProjectionSettings
-from actorkit.projection.kept import OWN, engine_of
+from actorkit.projection.migrations import migrate
 from actorkit.projection.outputs import Output, output_of
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.table import Table
@@ -89,8 +90,7 @@ class Projections:
     async def _prepare(self) -> None:
         for attempt in range(1, _STARTS + 1):
             try:
-                async with self.engine.begin() as db:
-                    await db.run_sync(OWN.create_all)
+                await migrate(self.engine)
                 for filler in self._fillers.values():
                     await filler.prepare()
                 return

@@ -1,0 +1,38 @@
+"""Opens the database that holds the tables of projections."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlalchemy import event
+from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
+
+from actorkit.errors import ConfigurationError
+
+__all__ = ["engine_of"]
+
+_LOCKED_MAX_S: Final = 30.0
+"""The longest time that SQLite waits for other writers."""
+
+
+def engine_of(url: str) -> AsyncEngine:
+    """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
+    scheme, separator, rest = url.partition("://")
+    driver = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "postgres": "postgresql+asyncpg"}
+    if not separator or scheme not in driver:
+        raise ConfigurationError(
+            f"{url!r} is no database for tables: there are sqlite:///file.db and postgresql://host/db"
+        )
+    if scheme != "sqlite":
+        return create_async_engine(f"{driver[scheme]}://{rest}")
+    engine = create_async_engine(f"{driver[scheme]}://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
+    event.listen(engine.sync_engine, "connect", _set_up_sqlite)
+    return engine
+
+
+def _set_up_sqlite(connection: Any, _: object) -> None:
+    """Readers hold up nobody. What a loss of power takes is taken together, rows and cursors: it is made anew."""
+    cursor = connection.cursor()
+    cursor.execute("PRAGMA journal_mode = WAL")
+    cursor.execute("PRAGMA synchronous = NORMAL")
+    cursor.close()
