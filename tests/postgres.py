@@ -23,7 +23,7 @@ import psutil
 
 from tests.programs import directory_of
 
-__all__ = ["PostgresServer", "running_server"]
+__all__ = ["PostgresServer", "programs_for", "running_server"]
 
 _START_S = 60.0
 _WATCH = """
@@ -54,7 +54,7 @@ class PostgresServer:
         self._process: subprocess.Popen[bytes] | None = None
         # The server refuses to run as root.
         self._user = "nobody" if os.geteuid() == 0 else None
-        self.programs = _programs(directory, self._user)
+        self.programs = programs_for(directory, self._user)
         if self._user is not None:
             os.chown(directory, pwd.getpwnam(self._user).pw_uid, -1)
         if copy_of is not None:
@@ -154,7 +154,7 @@ class PostgresServer:
             process.wait(_START_S)
 
 
-def _programs(directory: Path, user: str | None) -> Path:
+def programs_for(directory: Path, user: str | None) -> Path:
     """The directory of the server's programs, which are installed once more where the user cannot reach them."""
     installed = directory_of("postgresql")
     if not installed.exists():

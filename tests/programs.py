@@ -11,7 +11,9 @@ from rattler import Channel, Subdir, VirtualPackage, install, solve
 
 __all__ = ["directory_of"]
 
-_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*"}
+_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "etcd": ">=3.4"}
+_ON_DEMAND = {"etcd"}
+"""Only `long` tests need these, and install them when they do."""
 
 
 def directory_of(program: str) -> Path:
@@ -35,7 +37,8 @@ async def _main(arguments: list[str]) -> None:
         await _install(arguments[0], Path(arguments[1]))
         return
     for program in _VERSIONS:
-        await _install(program, directory_of(program))
+        if program not in _ON_DEMAND:
+            await _install(program, directory_of(program))
 
 
 if __name__ == "__main__":
