@@ -15,6 +15,7 @@ from actorkit.cli.messages import messages
 from actorkit.cli.node import node
 from actorkit.cli.nodes import drain, members, shards, top
 from actorkit.cli.projections import letters, projection
+from actorkit.cli.replication import diff, lag
 from actorkit.cli.runs import runs
 from actorkit.errors import ActorkitError
 
@@ -64,3 +65,5 @@ for command in (
     journal,
 ):
     main.add_command(command)
+for command in (lag, diff):
+    journal.add_command(command)

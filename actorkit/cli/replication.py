@@ -1,0 +1,156 @@
+"""``actorkit journal require``, ``lag`` and ``diff``: the commands for standbys and fail-over."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import click
+import msgspec
+
+from actorkit.cli.opened import as_json, store_of, with_journal
+from actorkit.journal.comparing import lag_of, lost_records
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.standby import StandbyStore
+from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.history import plain
+from actorkit.persistence.records import decode_metadata
+
+__all__ = ["check_standby", "diff", "lag", "require"]
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@click.command()
+@click.argument("url", metavar="JOURNAL", envvar="ACTORKIT_JOURNAL")
+@click.option("--standby/--no-standby", default=None, help="Set the requirement, or remove it.")
+def require(url: str, standby: bool | None) -> None:
+    """Require a synchronous standby for every command.
+
+    With --standby, no node acknowledges a command before a synchronous standby has it on disk, whatever the server's
+    settings are. The requirement is stored in the journal and applies to running nodes at once.
+
+    Run this as the owner of the journal's tables. That role also needs pg_read_all_stats.
+    """
+    if standby is None:
+        raise click.UsageError("give --standby or --no-standby; `actorkit journal check` shows the current state")
+
+    async def work(store: Store) -> None:
+        if not isinstance(store, StandbyStore):
+            raise click.ClickException("only a journal in PostgreSQL can have a standby")
+        await store.require_standby(standby)
+        await check_standby(store)
+
+    with_journal(url, work)
+
+
+async def check_standby(store: Store) -> None:
+    """Prints the state of the standby requirement. Raises ``ClickException`` while it stops commands."""
+    if not isinstance(store, StandbyStore):
+        return
+    state = await store.standby_state()
+    if state.problem:
+        raise click.ClickException(state.problem)
+    if state.required:
+        click.echo(f"a standby is required; synchronous standbys connected: {state.connected}")
+    else:
+        click.echo("no standby is required")
+
+
+@click.command()
+@click.argument("primary")
+@click.argument("replica")
+@click.option(
+    "--max-s",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Exit with status 1 if the replica lacks a record that is this old or older.",
+)
+@as_json
+def lag(primary: str, replica: str, max_s: float | None, as_json: bool) -> None:
+    """Show how far a REPLICA is behind its PRIMARY.
+
+    Both are journal URLs. The lag is the number of records that a fail-over would lose now, and the age of the oldest.
+    """
+
+    async def work(leading: Store, following: Store) -> None:
+        found = await lag_of(leading, following)
+        seconds = max(0.0, time.time() - found.oldest_us / 1e6) if found.records else 0.0
+        if as_json:
+            shown = {"records": found.records, "shards": found.shards, "seconds": round(seconds, 3)}
+            click.echo(msgspec.json.encode(shown))
+        elif found.records:
+            click.echo(f"records behind: {found.records:,} (shards: {found.shards:,}; oldest: {seconds:,.1f} s)")
+        else:
+            click.echo("the replica has every record")
+        if max_s is not None and found.records and seconds >= max_s:
+            raise click.ClickException(f"the replica is {seconds:,.1f} s behind, and --max-s is {max_s:g}")
+
+    _with_both(primary, replica, work)
+
+
+@click.command()
+@click.argument("old")
+@click.argument("new")
+def diff(old: str, new: str) -> None:
+    """Export the records that OLD has and NEW lacks.
+
+    After a fail-over, OLD is the URL of the former primary and NEW that of the current one. Run this before pg_rewind,
+    which destroys the lost records. Nodes may run on NEW meanwhile.
+
+    Prints one JSON object per record to stdout, each entity's records in order, and a summary to stderr.
+    """
+
+    async def work(former: Store, current: Store) -> None:
+        records = events = 0
+        async for record in lost_records(former, current):
+            click.echo(msgspec.json.encode(_exported(record)))
+            records += 1
+            events += bool(record.type)
+        click.echo(f"lost records: {records:,} (events: {events:,})" if records else "no record was lost", err=True)
+
+    _with_both(old, new, work)
+
+
+def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable[None]]) -> None:
+    async def with_second(one: Store) -> None:
+        other = store_of(second)
+        try:
+            await other.find()
+            await other.open(None)
+            await work(one, other)
+        finally:
+            await other.close()
+
+    with_journal(first, with_second)
+
+
+def _exported(record: Recorded) -> dict[str, Any]:
+    """Uses the field names of ``actorkit history --json``. Bytes appear as base64."""
+    metadata = decode_metadata(record.metadata)
+    return {
+        "entity": record.stream,
+        "version": record.sequence or None,
+        "time": _EPOCH + timedelta(microseconds=record.time_us),
+        "event": record.type or None,
+        "fields": _fields_of(record),
+        "by": metadata.handler,
+        "command": metadata.command_id,
+        "cause": metadata.causation or None,
+        "key": record.key,
+        "shard": record.shard,
+        "position": record.position,
+        "event_version": record.version or None,
+        "payload": record.payload,
+        "outcome": record.outcome,
+    }
+
+
+def _fields_of(record: Recorded) -> Any:
+    """Returns ``None`` for a record without an event, and for an event that only its class can decode."""
+    try:
+        return plain(msgspec.msgpack.decode(record.payload))
+    except (*UNDECODABLE, TypeError):
+        return None
