@@ -13,6 +13,7 @@ import msgspec
 
 from actorkit.cli.opened import (
     as_json,
+    migrate_sqlite,
     print_table,
     progress_shown,
     shown_time,
@@ -83,13 +84,15 @@ def init(url: str, shards: int | None) -> None:
 @journal.command()
 @_only_journal_url
 def upgrade(url: str) -> None:
-    """Brings the journal to this version of actorkit.
+    """Migrate the journal to this version of actorkit.
 
-    Nodes of the version before may run meanwhile. They go on, but do not start again.
+    On PostgreSQL, nodes of the previous version may keep running. On SQLite, stop them first; a copy of the file is
+    kept as FILE.schema-N.bak.
     """
 
     async def work(store: KeptStore) -> None:
         await store.find()
+        await migrate_sqlite(store)
         await store.upgrade()
 
     with_store(url, work)
@@ -103,6 +106,10 @@ def check(url: str) -> None:
 
     It ends with 1 where it cannot: where there is none, it has another version, or its role lacks a right.
     """
+    store = store_of(url)
+    if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:
+        click.echo(f"The journal has schema {schema}. It is migrated when it is next opened, or by `journal upgrade`.")
+        return
     _check(url)
 
 

@@ -16,11 +16,13 @@ from rich.table import Column, Table
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.journal.protocols import KeptStore, Store
+from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.urls import journal_from_url
 
 __all__ = [
     "as_json",
     "journal_option",
+    "migrate_sqlite",
     "print_table",
     "progress_shown",
     "shown_time",
@@ -75,10 +77,18 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
 
     async def open_and_work(store: KeptStore) -> None:
         await store.find()
+        await migrate_sqlite(store)
         await store.open(None)
         await work(store)
 
     with_store(url, open_and_work)
+
+
+async def migrate_sqlite(store: KeptStore) -> None:
+    """Migrates an older SQLite journal with progress bars. Opening it would do the same without them."""
+    if isinstance(store, SqliteJournal):
+        with progress_shown() as progress:
+            await store.upgrade(progress)
 
 
 def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:

@@ -264,7 +264,7 @@ class Repetitions:
 def first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]:
     """Returns the reply or the error for a call that has come before, from the outcome that it had then."""
     outcome = decode_outcome(stored)
-    if call.key is not None and outcome.digest != call.digest:
+    if call.key is not None and not call.handler.signature.is_digest_of(outcome.digest, call.args):
         return None, IdempotencyKeyReused(
             f"the idempotency key {call.key!r} was used before on {call.pid}, for another call or other "
             "arguments: use a new key for a new command"

@@ -198,6 +198,17 @@ class Signature:
                 values.append((name, value))
         return blake2b(_encode(values), digest_size=16).digest()
 
+    def is_digest_of(self, stored: bytes, bound: tuple[Any, ...]) -> bool:
+        """True if the digest stored with an idempotency key is that of this call, whichever release stored it."""
+        if stored == self.digest(bound):
+            return True
+        # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
+        while stored != blake2b(self.name.encode() + b"\0" + _encode(bound), digest_size=16).digest():
+            if not bound or canonical(bound[-1]) != canonical(self._defaults[len(bound) - 1]):
+                return False
+            bound = bound[:-1]
+        return True
+
     def taking_bound(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """The handler's function, callable with its instance, if it has one, and arguments as ``bind`` gives them."""
         if not self.keyword_only:

@@ -202,7 +202,8 @@ class Association:
             self.refuse(RefusalReason.ITSELF, "this is the same node")
         elif version is None:
             oldest, newest = local.versions
-            self.refuse(RefusalReason.VERSION, f"this node speaks protocol versions {oldest} to {newest}")
+            why = f"this node speaks protocol versions {oldest} to {newest}, its peer {hello.oldest} to {hello.newest}"
+            self.refuse(RefusalReason.VERSION, why)
         elif hello.authenticated != bool(local.secret):
             self.refuse(RefusalReason.SECRET, _one_has_no_secret(ours=hello.authenticated))
         else:

@@ -427,6 +427,9 @@ class Peering:
         address = next((address for address, dial in self._dials.items() if dial.connection is connection), None)
         if address is not None:
             route, dial = self.routes[address], self._dials[address]
+            if association.reason == RefusalReason.VERSION:
+                hint = "Run the same version of actorkit on both nodes, or upgrade one release at a time."
+                _log.error("remoting.incompatible", address=address, why=why, hint=hint)
             if association.reason in (RefusalReason.DUPLICATE, RefusalReason.UNEXPECTED):
                 del self._dials[address]
                 route.step(RouteInput.YIELDED)

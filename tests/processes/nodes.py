@@ -47,6 +47,8 @@ class NodeProcess:
         self.log = directory / f"{name}.log"
         self.was_ready = False
         """Whether it has said in this life that it is ready: from then on clients are sent to it, until it ends."""
+        self.release: Path | None = None
+        """An unpacked release whose ``actorkit`` the next start runs, instead of the working tree's."""
         self._process: asyncio.subprocess.Process | None = None
 
     @property
@@ -58,13 +60,14 @@ class NodeProcess:
         assert not self.running
         self.was_ready = False
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
+        source = self.release or PROJECT
         with self.log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *self.place.command,
                 *(sys.executable, "-m", *self._program, "--name", self.name),
                 *("--http", self.place.http, "--remoting", self.place.remoting, *self.place.arguments, *arguments),
-                cwd=PROJECT,
-                env={**environment, "PYTHONPATH": str(PROJECT), "ACTORKIT_OPERATIONS": self.place.operations},
+                cwd=source,
+                env={**environment, "PYTHONPATH": str(source), "ACTORKIT_OPERATIONS": self.place.operations},
                 stdout=log,
                 stderr=log,
             )

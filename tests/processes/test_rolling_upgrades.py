@@ -169,23 +169,23 @@ async def test_releases_follow_each_other_forward_and_back_and_no_call_fails(tmp
             callers.gifts |= sent
             await cluster.replace(3)
         assert callers.failures == []
-        await everything_was_done_once(nodes, callers)
+        await everything_was_done_once(nodes, callers, versions={1, 2})
 
 
-async def everything_was_done_once(nodes: Nodes, callers: Callers) -> None:
+async def everything_was_done_once(nodes: Nodes, callers: Callers, *, versions: set[int]) -> None:
     store = journal_from_url(nodes.journal)
     await store.open(None)
     try:
         await until(lambda: nothing_is_owed(store), "all messages and reminders are handled")
         balances = [await callers.call(purse, "balance") for purse in [*PURSES, *CURIOUS]]
         assert sum(balances) == 0
-        assert await nodes.stop_all() == [0, 0, 0]
+        assert await nodes.stop_all() == [0] * len(nodes.all)
         contents = await read_contents(store)
     finally:
         await store.close()
     assert audit_journal(contents) == []
     records = [record for stream in contents.streams.values() for record in stream]
-    assert {record.version for record in records if record.type == "gave"} == {1, 2}
+    assert {record.version for record in records if record.type == "gave"} == versions
     decode = entity_type_of(purse_of(3)).codec.decode
     events = [decode(record.type, record.version, record.payload) for record in records if record.type]
     for name, field in (("gave", "amount"), ("got", "cents")):

@@ -6,6 +6,7 @@ import asyncio
 from math import inf
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit.remoting import Connected, Disconnected, RemotingSettings, Unreachable
 from actorkit.testing.simulation import Network, SimulatedLoop, stream
@@ -228,7 +229,12 @@ async def test_adjacent_protocol_versions_talk_and_others_are_told_apart(loop: S
     old.say(new, 1)
     newest.say(new, 2)
     newest.say(old, 3)
-    await asyncio.sleep(1)
+    with capture_logs() as lines:
+        await asyncio.sleep(1)
+    errors = [line for line in lines if line["log_level"] == "error"]
+    assert {(line["event"], "1 to 1, its peer 2 to 3" in line["why"]) for line in errors} == {
+        ("remoting.incompatible", True)
+    }
     assert [(peer.node.name, peer.version) for peer, _ in new.heard] == [("old", 1), ("newest", 2)]
     assert old.heard == []
     unreachable = [event for event in newest.told if isinstance(event, Unreachable)]

@@ -1,7 +1,7 @@
 """The SQLite store. Start with ``store``.
 
 The SQL of each table has its own module (``events``, ``outbox``, ``runs``, ``snapshots``, ``members``, ``forms``),
-named as in ``actorkit.journal.postgres``. ``schema`` creates and checks the file, and ``migrations`` upgrades it.
+named as in ``actorkit.journal.postgres``. ``migrations`` defines the tables, and ``upgrade`` migrates older files.
 """
 
 from actorkit.journal.sqlite.store import SqliteJournal

@@ -1,73 +1,21 @@
-"""The tables of a journal in SQLite, how the file is created, and how it is recognised.
-
-``record`` is filled in the order of commits, so that its rows are always appended; two unique indexes give the shards'
-logs and the streams. Measured (``bench/journal_shapes.py``) against a table clustered by shard and position and one
-clustered by stream and sequence: over 1,000 streams it took 1.3 and 2 times as many rows a second, over one stream
-0.95 and 0.97 times. Keys cost two more index entries, but only for records that have one. Every commit writes the pages
-of ``shard`` that it changes, so its rows are few bytes, and what changes seldom is in ``lease``.
-
-``owed`` holds messages and reminders (``lane`` tells which), and is filled at the end, too: only narrow indexes are
-written all over the place. When a lane is due stands in the row of its first message: with a table of their own, lanes
-made a message cost half as much again. The indexes begin with ``lane``, since messages come and go in a few pages of
-them: among a million pending reminders they would change as many pages as there are shards, and be half as fast.
-"""
+"""Opening the file of a SQLite journal: recognising it, creating it, and checking its schema."""
 
 from __future__ import annotations
 
-import os
 import sqlite3
+from pathlib import Path
 from typing import Any
 
 from actorkit.errors import ConfigurationError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import shards_of_new
+from actorkit.journal.sqlite.migrations import MIGRATIONS, create_tables, newest_schema
 
-__all__ = ["APPLICATION_ID", "SCHEMA_VERSION", "connect", "prepare", "touch"]
+__all__ = ["APPLICATION_ID", "check_schema", "connect", "connect_read_only", "prepare", "stored_schema", "touch"]
 
 
-SCHEMA_VERSION = 5
 APPLICATION_ID = 0x61_6B_6A_31
 """``akj1``: marks the file as a journal of actorkit."""
 _STATEMENTS_CACHED = 512
-_SECRET_BYTES = 32
-
-_TABLES = (
-    "CREATE TABLE meta(name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
-    """CREATE TABLE shard(
-        shard INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, head INTEGER NOT NULL)""",
-    """CREATE TABLE member(
-        number INTEGER PRIMARY KEY AUTOINCREMENT, member TEXT NOT NULL UNIQUE, beats INTEGER NOT NULL,
-        record BLOB NOT NULL)""",
-    "CREATE TABLE lease(shard INTEGER PRIMARY KEY, owner TEXT NOT NULL)",
-    "CREATE TABLE stream(id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE)",
-    """CREATE TABLE record(
-        row INTEGER PRIMARY KEY, log INTEGER NOT NULL, stream INTEGER NOT NULL, sequence INTEGER,
-        type TEXT NOT NULL, version INTEGER NOT NULL, time_us INTEGER NOT NULL, epoch INTEGER NOT NULL,
-        payload BLOB NOT NULL, metadata BLOB NOT NULL, key TEXT, outcome BLOB)""",
-    "CREATE UNIQUE INDEX record_log ON record(log)",
-    "CREATE UNIQUE INDEX record_stream ON record(stream, sequence)",
-    "CREATE INDEX record_key ON record(stream, key) WHERE key IS NOT NULL",
-    "CREATE INDEX record_keyed ON record(stream, time_us) WHERE key IS NOT NULL",
-    """CREATE TABLE snapshot(
-        stream TEXT NOT NULL, sequence INTEGER NOT NULL, time_us INTEGER NOT NULL, payload BLOB NOT NULL,
-        PRIMARY KEY(stream, sequence))""",
-    """CREATE TABLE owed(
-        row INTEGER PRIMARY KEY, shard INTEGER NOT NULL, lane INTEGER NOT NULL, stream TEXT NOT NULL,
-        name TEXT NOT NULL, number INTEGER NOT NULL, at_us INTEGER, tries INTEGER NOT NULL, call BLOB NOT NULL)""",
-    "CREATE UNIQUE INDEX owed_name ON owed(lane, stream, name, number)",
-    "CREATE INDEX owed_due ON owed(lane, shard, at_us) WHERE at_us IS NOT NULL",
-    """CREATE TABLE run(
-        stream TEXT PRIMARY KEY, type TEXT NOT NULL, phase TEXT NOT NULL, step TEXT NOT NULL, begun_us INTEGER NOT NULL,
-        changed_us INTEGER NOT NULL, tries INTEGER NOT NULL, why TEXT NOT NULL, shard INTEGER) WITHOUT ROWID""",
-    "CREATE INDEX run_phase ON run(type, phase, step, begun_us)",
-    "CREATE INDEX run_active ON run(shard) WHERE shard IS NOT NULL",
-    """CREATE TABLE refused(
-        id INTEGER PRIMARY KEY AUTOINCREMENT, shard INTEGER NOT NULL, sender TEXT NOT NULL, target TEXT NOT NULL,
-        number INTEGER, call BLOB NOT NULL, refusal BLOB NOT NULL, time_us INTEGER NOT NULL)""",
-    """CREATE TABLE form(
-        type TEXT NOT NULL, event TEXT NOT NULL, version INTEGER NOT NULL, form TEXT NOT NULL, release INTEGER NOT NULL,
-        PRIMARY KEY(type, event, version, form)) WITHOUT ROWID""",
-    "CREATE TABLE release(number INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE)",
-)
 
 
 def connect(file: str, *, busy_timeout_s: float, cache_max_kib: int) -> sqlite3.Connection:
@@ -112,6 +60,34 @@ def _application_id(db: sqlite3.Connection) -> int:
     return id
 
 
+def connect_read_only(file: Path, *, busy_timeout_s: float = 5.0) -> sqlite3.Connection:
+    """A connection that never changes the file, not even by a checkpoint when it closes."""
+    return sqlite3.connect(f"{file.resolve().as_uri()}?mode=ro", uri=True, timeout=busy_timeout_s)
+
+
+def stored_schema(db: sqlite3.Connection) -> int | None:
+    """The number of the journal's schema, or ``None`` if the database is not a journal."""
+    if _application_id(db) != APPLICATION_ID:
+        return None
+    schema: int = db.execute("SELECT value FROM meta WHERE name = 'schema'").fetchone()[0]
+    return schema
+
+
+def check_schema(file: str | Path, schema: int) -> None:
+    """Raises ``ConfigurationError`` unless this version of actorkit can use or migrate the schema."""
+    newest = newest_schema()
+    if schema > newest:
+        raise ConfigurationError(
+            f"{file} has journal schema {schema}, but this version of actorkit supports schemas up to {newest}. "
+            "Install the newer version of actorkit that wrote it."
+        )
+    if schema != newest and schema not in MIGRATIONS:
+        raise ConfigurationError(
+            f"{file} has journal schema {schema}, which no release of actorkit wrote, so it cannot be migrated. "
+            "Use the development version that wrote it, or another file."
+        )
+
+
 def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int, int, bytes]:
     """Creates or checks the schema; returns the number of shards, the generation and the secret.
 
@@ -124,11 +100,9 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
     if _application_id(db) != APPLICATION_ID:
         _create(db, shards_of_new(shards))
     meta: dict[str, Any] = dict(db.execute("SELECT name, value FROM meta").fetchall())
-    if meta["schema"] != SCHEMA_VERSION:
-        raise ConfigurationError(
-            f"{file} has the journal schema {meta['schema']}, this version of actorkit knows {SCHEMA_VERSION}: "
-            "use the version that wrote it, or another file"
-        )
+    check_schema(file, meta["schema"])
+    if meta["schema"] != newest_schema():
+        raise JournalUnavailable(f"{file} was replaced by an older journal while it was being opened; retry")
     if shards is not None and meta["shards"] != shards:
         raise NamespaceMismatch("shards", meta["shards"], shards)
     return meta["shards"], meta["generation"], meta["secret"]
@@ -137,13 +111,7 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
 def _create(db: sqlite3.Connection, shards: int) -> None:
     db.execute("BEGIN IMMEDIATE")
     try:
-        for statement in _TABLES:
-            db.execute(statement)
-        meta = {"schema": SCHEMA_VERSION, "shards": shards, "generation": 1, "touched": 0}
-        secret = os.urandom(_SECRET_BYTES)
-        db.executemany("INSERT INTO meta VALUES (?, ?)", [*meta.items(), ("secret", secret)])
-        db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
-        db.executemany("INSERT INTO lease VALUES (?, '')", [(shard,) for shard in range(shards)])
+        create_tables(db, shards)
         db.execute(f"PRAGMA application_id={APPLICATION_ID}")
         db.execute("COMMIT")
     except BaseException:

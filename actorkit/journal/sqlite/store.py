@@ -47,10 +47,12 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import due, events, forms, members, outbox, rows, snapshots
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.migrations import Progress
 from actorkit.journal.sqlite.process import AppendHelper
 from actorkit.journal.sqlite.runs import ACTIVE_RUNS, COUNT_RUNS, READ_RUNS
 from actorkit.journal.sqlite.schema import touch
 from actorkit.journal.sqlite.statements import look_up
+from actorkit.journal.sqlite.upgrade import outdated_schema, upgrade
 from actorkit.journal.sqlite.writer import SqliteWriter
 
 __all__ = ["SqliteJournal"]
@@ -102,6 +104,7 @@ class SqliteJournal:
             raise ConfigurationError(f"SQLite {sqlite3.sqlite_version} is too old: at least 3.35 is needed")
         if not self._file.parent.is_dir():
             raise JournalUnavailable(f"{self._file}: there is no directory {self._file.parent}; create it first")
+        await self.upgrade()
         writer = SqliteWriter(self._file, self._settings)
         # What an earlier loop has left behind will never end.
         self._snapshots = None
@@ -126,10 +129,17 @@ class SqliteJournal:
         if not self._file.exists():
             raise ConfigurationError(f"there is no journal {self._file}: `actorkit journal init` makes one")
 
-    async def upgrade(self) -> None:
-        """Opens it, which says if it does not fit: there has been no version that could be upgraded."""
-        await self.open(None)
-        await self.close()
+    async def upgrade(self, progress: Progress | None = None) -> None:
+        """Migrates an older journal, after copying it to ``<file>.schema-<number>.bak``. ``open`` does this too."""
+        await upgrade(self._file, busy_timeout_s=self._settings.busy_timeout_s, progress=progress)
+
+    def outdated_schema(self) -> int | None:
+        """The journal's schema if opening would migrate it, otherwise ``None``."""
+        try:
+            return outdated_schema(self._file, self._settings.busy_timeout_s)
+        except sqlite3.Error:
+            # ``open`` reports what is wrong with the file.
+            return None
 
     async def _connect_reader(self) -> aiosqlite.Connection:
         made: list[aiosqlite.Connection] = []

@@ -1,0 +1,37 @@
+"""Writing a file so that it appears complete and synced, or not at all."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+
+__all__ = ["replacing", "sync"]
+
+
+@contextmanager
+def replacing(file: Path, *, like: Path) -> Generator[Path]:
+    """Yields an empty file to write, which then replaces ``file``. It is no more readable than ``like``."""
+    part = file.with_name(f"{file.name}.part")
+    # SQLite would apply a log that a killed attempt left behind to the new file.
+    for suffix in ("", "-wal", "-shm", "-journal"):
+        part.with_name(part.name + suffix).unlink(missing_ok=True)
+    part.touch(mode=stat.S_IMODE(like.stat().st_mode) | stat.S_IWUSR)
+    try:
+        yield part
+        sync(part)
+        part.replace(file)
+    finally:
+        part.unlink(missing_ok=True)
+    sync(file.parent)
+
+
+def sync(path: Path) -> None:
+    """Flushes a file or directory to disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

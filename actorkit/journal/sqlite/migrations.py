@@ -1,0 +1,148 @@
+"""The tables of a SQLite journal, as numbered migrations. A released migration never changes; add a new one.
+
+A new journal gets the tables of schema 5 and then every later migration. ``upgrade`` runs migrations on older files.
+
+``record`` is filled in the order of commits, so that its rows are always appended; two unique indexes give the shards'
+logs and the streams. Measured (``bench/journal_shapes.py``) against a table clustered by shard and position and one
+clustered by stream and sequence: over 1,000 streams it took 1.3 and 2 times as many rows a second, over one stream
+0.95 and 0.97 times. Keys cost two more index entries, but only for records that have one. Every commit writes the pages
+of ``shard`` that it changes, so its rows are few bytes, and what changes seldom is in ``lease``.
+
+``owed`` holds messages and reminders (``lane`` tells which), and is filled at the end, too: only narrow indexes are
+written all over the place. When a lane is due stands in the row of its first message: with a table of their own, lanes
+made a message cost half as much again. The indexes begin with ``lane``, since messages come and go in a few pages of
+them: among a million pending reminders they would change as many pages as there are shards, and be half as fast.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Callable
+from typing import Final, NamedTuple, TypeAlias
+
+import msgspec
+
+__all__ = ["MIGRATIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema"]
+
+Progress: TypeAlias = Callable[[str, int, int], None]
+"""Receives the name of a task, how much of it is done, and its total. It may raise to abort the task."""
+
+
+class Migration(NamedTuple):
+    """One change of the tables. ``apply`` runs inside a transaction and must not commit."""
+
+    to_schema: int
+    apply: Callable[[sqlite3.Connection, Progress], None]
+
+
+_SECRET_BYTES: Final = 32
+_ROWS_AT_ONCE: Final = 1_000
+
+_SCHEMA_5: Final = (
+    "CREATE TABLE meta(name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
+    """CREATE TABLE shard(
+        shard INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, head INTEGER NOT NULL)""",
+    """CREATE TABLE member(
+        number INTEGER PRIMARY KEY AUTOINCREMENT, member TEXT NOT NULL UNIQUE, beats INTEGER NOT NULL,
+        record BLOB NOT NULL)""",
+    "CREATE TABLE lease(shard INTEGER PRIMARY KEY, owner TEXT NOT NULL)",
+    "CREATE TABLE stream(id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE)",
+    """CREATE TABLE record(
+        row INTEGER PRIMARY KEY, log INTEGER NOT NULL, stream INTEGER NOT NULL, sequence INTEGER,
+        type TEXT NOT NULL, version INTEGER NOT NULL, time_us INTEGER NOT NULL, epoch INTEGER NOT NULL,
+        payload BLOB NOT NULL, metadata BLOB NOT NULL, key TEXT, outcome BLOB)""",
+    "CREATE UNIQUE INDEX record_log ON record(log)",
+    "CREATE UNIQUE INDEX record_stream ON record(stream, sequence)",
+    "CREATE INDEX record_key ON record(stream, key) WHERE key IS NOT NULL",
+    "CREATE INDEX record_keyed ON record(stream, time_us) WHERE key IS NOT NULL",
+    """CREATE TABLE snapshot(
+        stream TEXT NOT NULL, sequence INTEGER NOT NULL, time_us INTEGER NOT NULL, payload BLOB NOT NULL,
+        PRIMARY KEY(stream, sequence))""",
+    """CREATE TABLE owed(
+        row INTEGER PRIMARY KEY, shard INTEGER NOT NULL, lane INTEGER NOT NULL, stream TEXT NOT NULL,
+        name TEXT NOT NULL, number INTEGER NOT NULL, at_us INTEGER, tries INTEGER NOT NULL, call BLOB NOT NULL)""",
+    "CREATE UNIQUE INDEX owed_name ON owed(lane, stream, name, number)",
+    "CREATE INDEX owed_due ON owed(lane, shard, at_us) WHERE at_us IS NOT NULL",
+    """CREATE TABLE run(
+        stream TEXT PRIMARY KEY, type TEXT NOT NULL, phase TEXT NOT NULL, step TEXT NOT NULL, begun_us INTEGER NOT NULL,
+        changed_us INTEGER NOT NULL, tries INTEGER NOT NULL, why TEXT NOT NULL, shard INTEGER) WITHOUT ROWID""",
+    "CREATE INDEX run_phase ON run(type, phase, step, begun_us)",
+    "CREATE INDEX run_active ON run(shard) WHERE shard IS NOT NULL",
+    """CREATE TABLE refused(
+        id INTEGER PRIMARY KEY AUTOINCREMENT, shard INTEGER NOT NULL, sender TEXT NOT NULL, target TEXT NOT NULL,
+        number INTEGER, call BLOB NOT NULL, refusal BLOB NOT NULL, time_us INTEGER NOT NULL)""",
+    """CREATE TABLE form(
+        type TEXT NOT NULL, event TEXT NOT NULL, version INTEGER NOT NULL, form TEXT NOT NULL, release INTEGER NOT NULL,
+        PRIMARY KEY(type, event, version, form)) WITHOUT ROWID""",
+    "CREATE TABLE release(number INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE)",
+)
+
+
+def create_tables(db: sqlite3.Connection, shards: int) -> None:
+    """Creates the tables of a new journal, inside the caller's transaction."""
+    for statement in _SCHEMA_5:
+        db.execute(statement)
+    meta = {"schema": 5, "shards": shards, "generation": 1, "touched": 0, "secret": os.urandom(_SECRET_BYTES)}
+    db.executemany("INSERT INTO meta VALUES (?, ?)", meta.items())
+    db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
+    db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
+    migrate(db, 5, lambda *_: None)
+
+
+def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
+    """Applies every migration from ``schema`` on, inside the caller's transaction."""
+    while schema in MIGRATIONS:
+        schema, apply = MIGRATIONS[schema]
+        apply(db, progress)
+        db.execute("UPDATE meta SET value = ? WHERE name = 'schema'", (schema,))
+
+
+def newest_schema() -> int:
+    """The schema that this version of actorkit reads and writes."""
+    return max(migration.to_schema for migration in MIGRATIONS.values())
+
+
+def _from_1_to_5(db: sqlite3.Connection, progress: Progress) -> None:
+    """Adds members, the outbox, runs and event schemas, and converts the stored outcomes of commands."""
+    meta = db.execute("SELECT name, value FROM meta WHERE name <> 'identity'").fetchall()
+    # Snapshots of schema 1 lack the fingerprint of the code, so they would never be used again.
+    for table in ("meta", "lease", "cursor", "snapshot"):
+        db.execute(f"DROP TABLE {table}")
+    for statement in _SCHEMA_5:
+        db.execute(statement.replace("TABLE ", "TABLE IF NOT EXISTS ").replace("INDEX ", "INDEX IF NOT EXISTS "))
+    db.executemany("INSERT INTO meta VALUES (?, ?)", [*meta, ("secret", os.urandom(_SECRET_BYTES))])
+    db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
+
+    db.create_function("outcome_5", 1, _outcome_5, deterministic=True)
+    last_row: int = db.execute("SELECT coalesce(max(row), 0) FROM record").fetchone()[0]
+    for after in range(0, last_row, _ROWS_AT_ONCE):
+        until = min(after + _ROWS_AT_ONCE, last_row)
+        db.execute(
+            # OR ROLLBACK: otherwise SQLite keeps a copy of every changed page, to undo this statement alone.
+            """UPDATE OR ROLLBACK record SET outcome = outcome_5(outcome)
+                WHERE row > ? AND row <= ? AND outcome IS NOT NULL""",
+            (after, until),
+        )
+        progress("migrating records", until, last_row)
+
+
+_decode_outcome_1: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw, str, msgspec.Raw, msgspec.Raw]).decode
+
+
+def _outcome_5(stored: bytes) -> bytes:
+    """Turns ``(digest, reply, code, reason, details)`` into ``(digest, reply, code, args, attributes)``."""
+    try:
+        digest, reply, code, reason, details = _decode_outcome_1(stored)
+    except (msgspec.MsgspecError, TypeError, ValueError):
+        # One damaged outcome must not lock everything else out. `actorkit journal verify` reports it.
+        return stored
+    if not code:
+        return msgspec.msgpack.encode((digest, reply, code, (), {}))
+    return msgspec.msgpack.encode((digest, reply, code, (reason,), {"reason": reason, "details": details}))
+
+
+MIGRATIONS: Final[dict[int, Migration]] = {
+    1: Migration(5, _from_1_to_5),
+}
+"""The migrations, by the schema that each starts from. Schemas 2 to 4 were never released."""

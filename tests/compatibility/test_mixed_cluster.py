@@ -1,0 +1,33 @@
+"""Nodes of 7f5fd7a and of the working tree in one cluster, through a rolling upgrade and a rollback under load."""
+
+import os
+
+import pytest
+
+from tests.compatibility.history import unpack_release
+from tests.processes.nodes import processes
+from tests.processes.test_rolling_upgrades import Cluster, everything_was_done_once
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
+    pytest.mark.timeout(300),
+]
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+async def test_no_call_fails_while_7f5fd7a_and_the_working_tree_share_a_cluster(tmp_path, engine, request):
+    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+    async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:
+        if engine == "postgres":
+            server = request.getfixturevalue("postgres")
+            nodes.journal = f"{server.url}&schema={server.new_schema()}"
+        cluster = Cluster(nodes)
+        nodes[0].release = nodes[1].release = released
+        await cluster.start()
+        async with cluster.callers.at_work():
+            for node, release in [(nodes[0], None), (nodes[1], None), (nodes[0], released)]:
+                node.release = release
+                await cluster.replace(1, node)
+        assert cluster.callers.failures == []
+        await everything_was_done_once(nodes, cluster.callers, versions={1})

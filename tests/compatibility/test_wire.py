@@ -1,0 +1,66 @@
+"""The messages between nodes are pinned to the wire protocol's version.
+
+When a message changes, raise the newest of ``PROTOCOL_VERSIONS`` (unless that version is not released yet) and run
+``python -m tests.compatibility.test_wire`` to record it. An older version stays supported only while messages gain
+fields at their end, with defaults. Send a new kind of message only to peers whose ``Peer.version`` knows it.
+"""
+
+import asyncio
+import json
+from pathlib import Path
+
+from msgspec import inspect
+
+from actorkit import ActorSystem, Member
+from actorkit.remoting import PROTOCOL_VERSIONS, handshake
+
+RECORDED = Path(__file__).parent / "wire"
+OLDEST, NEWEST = PROTOCOL_VERSIONS
+
+
+def describe(info, found):
+    """Names a type, and adds the fields of each record within it to ``found``."""
+    if isinstance(info, inspect.StructType):
+        name = info.tag or info.cls.__name__
+        found[name] = [
+            f"{field.name}: {describe(field.type, found)}{'' if field.required else ' = default'}"
+            for field in info.fields
+        ]
+        return name
+    if isinstance(info, inspect.EnumType):
+        return f"enum{[member.value for member in info.cls]}"
+    if isinstance(info, inspect.LiteralType):
+        return f"literal{sorted(info.values)}"
+    parts = [getattr(info, name) for name in ("key_type", "value_type", "item_type", "type") if hasattr(info, name)]
+    parts += getattr(info, "item_types", ()) + getattr(info, "types", ())
+    inner = ", ".join(describe(part, found) for part in parts)
+    return type(info).__name__.removesuffix("Type").lower() + (f"[{inner}]" if inner else "")
+
+
+async def messages():
+    async with ActorSystem() as system:
+        types = [*system.clustering.remoting.receivers, Member, *handshake._decoders]
+    found = {}
+    for each in types:
+        describe(inspect.type_info(each), found)
+    return dict(sorted(found.items()))
+
+
+def recorded(version):
+    return json.loads((RECORDED / f"protocol-{version}.json").read_text())
+
+
+async def test_the_messages_are_those_of_the_newest_protocol_version():
+    assert await messages() == recorded(NEWEST), __doc__
+
+
+async def test_nodes_of_every_supported_version_understand_the_messages():
+    now = await messages()
+    for version in range(OLDEST, NEWEST + 1):
+        for name, fields in recorded(version).items():
+            assert now[name][: len(fields)] == fields, f"{name} of version {version}"
+            assert all(added.endswith("= default") for added in now[name][len(fields) :]), name
+
+
+if __name__ == "__main__":
+    (RECORDED / f"protocol-{NEWEST}.json").write_text(json.dumps(asyncio.run(messages()), indent=1) + "\n")
