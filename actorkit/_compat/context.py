@@ -34,7 +34,12 @@ class DeprecatedContext:
         deprecated("context.once()", f"{_DURABLE}; use self.remind(name, self.command(...), after=timedelta(...))")
         if not delay_s >= 0:
             raise ValueError(f"a delay cannot be negative: {delay_s}")
-        _remind(self, name, self.time_us + _microseconds(delay_s), _own_call(self, handler, args, kwargs))
+        call, at_us = _own_call(self, handler, args, kwargs), self.time_us + _microseconds(delay_s)
+        if call.handler.kind == "command":
+            _remind(self, name, at_us, Call(NOWHERE, call.pid, call.handler, call.args))
+        else:
+            # A reminder cannot call a query directly.
+            _repeat(self, name, at_us, 0, call.handler.name, call.encoded_args)
 
     def every(self: Any, name: str, interval_s: float, handler: Any, /, *args: Any, **kwargs: Any) -> None:
         """Deprecated: use a command that sets its own reminder again."""
@@ -42,7 +47,6 @@ class DeprecatedContext:
         if not interval_s > 0:
             raise ValueError(f"an interval must be positive: {interval_s}")
         call, interval_us = _own_call(self, handler, args, kwargs), _microseconds(interval_s)
-        call.close()
         _repeat(self, name, self.time_us + interval_us, interval_us, call.handler.name, call.encoded_args)
 
     def cancel(self: Any, name: str) -> None:
@@ -72,10 +76,12 @@ def _check_command(decision: Decision) -> None:
 def _own_call(decision: Decision, declared: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[Any]:
     entity = decision.entity
     handler = entity.entity_type.handlers.get(declared.__name__) if isinstance(declared, HandlerDeclaration) else None
-    if handler is None or handler.kind != "command":
+    if handler is None:
         owner = entity.entity_type.cls.__name__
-        raise TypeError(f"A timer of {owner} must call one of its commands, as in {owner}.expire, not {declared!r}.")
-    return Call(NOWHERE, entity.pid, handler, handler.signature.bind(args, kwargs))
+        raise TypeError(f"A timer of {owner} must call one of its handlers, as in {owner}.expire, not {declared!r}.")
+    call: Call[Any] = Call(_NO_CALLS, entity.pid, handler, handler.signature.bind(args, kwargs))
+    call.close()
+    return call
 
 
 def _remind(decision: Decision, name: str, at_us: int, call: Call[Any]) -> None:
@@ -87,20 +93,21 @@ def _repeat(decision: Decision, name: str, at_us: int, interval_us: int, command
     _remind(decision, name, at_us, Call(NOWHERE, decision.entity.pid, _BEAT, (name, interval_us, command, arguments)))
 
 
-def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: bytes) -> None:
-    """Run one beat of ``context.every``: set the next reminder, then call the command, which may cancel it."""
+def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: bytes) -> Any:
+    """Run one beat of a timer: set the next reminder unless the interval is 0, then call the handler."""
     decision = here.decision
     assert isinstance(decision, Decision)
     assert decision.settles is not None
     handler = decision.entity.entity_type.handlers.get(command)
     if handler is None:
         raise Rejected(f"The repeating timer {name!r} has ended because its command {command!r} no longer exists.")
-    # Keep the rhythm, and skip the beats that were missed.
-    next_us = decision.time_us + interval_us - (decision.time_us - decision.settles.number) % interval_us
-    _repeat(decision, name, next_us, interval_us, command, arguments)
-    following = decision.reminders[name]
+    if interval_us:
+        # Keep the rhythm, and skip the beats that were missed.
+        next_us = decision.time_us + interval_us - (decision.time_us - decision.settles.number) % interval_us
+        _repeat(decision, name, next_us, interval_us, command, arguments)
+    following = dict(decision.reminders)
     try:
-        handler.invoke(actor, *handler.signature.decode(arguments))
+        return handler.invoke(actor, *handler.signature.decode(arguments))
     except Rejected as rejection:
         # A rejected reminder is not set again, but a rejection must not end the timer.
         if decision.events:
@@ -110,11 +117,20 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
             call.close()
         decision.sends.clear()
         decision.effects = ()
-        decision.reminders = {name: following}
+        decision.reminders = following
+        return None
+
+
+class _UnstoredReply:
+    """Passes a beat's reply on to ``given(...)`` tests. A reminder's reply is never stored or sent."""
+
+    def store(self, reply: Any, name: str) -> tuple[bytes, Any]:
+        return b"", reply
 
 
 # Stored reminders carry this name, which no method can have.
 _BEAT: Final = Handler("command", Signature("context.every", _beat, {}), "(every)", _beat)
+vars(_BEAT.signature)["reply"] = _UnstoredReply()
 BUILT_IN_COMMANDS[_BEAT.name] = _BEAT
 
 

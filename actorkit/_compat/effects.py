@@ -7,7 +7,6 @@ from typing import Any
 
 from actorkit._compat.warning import deprecated
 from actorkit.errors import Overloaded
-from actorkit.logs import logger
 
 __all__ = ["tell_when_durable"]
 
@@ -17,16 +16,19 @@ class _Done:
         yield from ()
 
 
-def tell_when_durable(decision: Any, ref: Any, message: object) -> Any:
-    """Add the message to the decision's effects, and return an awaitable that is already complete."""
+def tell_when_durable(decision: Any, ref: Any, message: object, when_full: object) -> Any:
+    """Add the message to the decision's effects, and return an awaitable that is already complete.
+
+    ``when_full`` is the reason of the dead letter that a full mailbox makes of the message.
+    """
     advice = "it is lost in a crash; use self.send(...) to an entity, or tell the actor after the call has returned"
     deprecated("A message from a handler to a plain actor", advice)
 
     def tell() -> None:
         try:
             ref.tell(message)
-        except Overloaded as error:
-            logger(actor=ref.path).warning("actor.message_dropped", why=str(error))
+        except Overloaded:
+            ref.mailbox.bury(message, when_full)
 
     decision.effects = decision.effects or []
     decision.effects.append(tell)

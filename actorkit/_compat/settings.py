@@ -19,6 +19,7 @@ __all__ = [
     "JoiningSettings",
     "ProbeSettings",
     "RetiredClusterSettings",
+    "RetiredNodeSettings",
     "RetiredPersistenceSettings",
     "RetiredReadModelSettings",
     "RetiredShardingSettings",
@@ -35,6 +36,7 @@ _ADVICE: Final[dict[str, str]] = {
     **dict.fromkeys(("ask_backoff_min_s", "ask_backoff_max_s"), "owners announce their shards, so no node asks"),
     **dict.fromkeys(("lease_renew_s", "lease_renew_timeout_s"), "use ClusterSettings.announce_s"),
     "check_s": "use ReadModelSettings.position_s",
+    "clustered": "simulated nodes always form a cluster",
     "clock_rate_error": "use ClusterSettings.clock_rate_error",
     "events_max": "ActorSystem.follow_members() needs no queue",
     "flush_alone_s": "use ReadModelSettings.flush_s",
@@ -134,6 +136,12 @@ class RetiredClusterSettings(_Retired, frozen=True, kw_only=True):
     stall_s: float = 0.1
     linger_s: float = 0.5
     events_max: int = 1_000
+
+
+class RetiredNodeSettings(_Retired, frozen=True, kw_only=True):
+    """The retired fields of the simulation's ``NodeSettings``."""
+
+    clustered: bool | None = None
 
 
 class RetiredPersistenceSettings(_Retired, frozen=True, kw_only=True):

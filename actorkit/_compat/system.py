@@ -82,7 +82,7 @@ class DeprecatedSystem:
                 started_handler(cls)
             options["entities"] = (*options.get("entities", ()), *singletons)
         _init(self, *args, **options)
-        self._legacy = _Legacy(cluster is not None, tuple(dict.fromkeys(singletons)))
+        self._legacy = _Legacy(bool(options.get("listen")), tuple(dict.fromkeys(singletons)))
         _systems.add(self)
 
     @wraps(_start)
@@ -106,7 +106,7 @@ class DeprecatedSystem:
         return self.served()
 
     def cluster_events(self: Any) -> AsyncIterator[ClusterEvent]:
-        """Deprecated: use ``follow_members``. Without ``cluster=`` the stream ends at once, as it always did."""
+        """Deprecated: use ``follow_members``. Without ``cluster=`` or ``listen=`` the stream ends at once."""
         deprecated("ActorSystem.cluster_events()", "use ActorSystem.follow_members()")
         self._check_started()
         legacy: _Legacy = self._legacy

@@ -5,9 +5,14 @@ from __future__ import annotations
 import inspect
 import warnings
 
-__all__ = ["deprecated", "removed"]
+__all__ = ["deprecated", "deprecation", "removed"]
 
 _GUIDE = "See docs/upgrading.md."
+
+
+def deprecation(what: str, advice: str) -> str:
+    """Return the message of a deprecation."""
+    return f"{what} is deprecated: {advice}. {_GUIDE}"
 
 
 def deprecated(what: str, advice: str) -> None:
@@ -21,7 +26,7 @@ def deprecated(what: str, advice: str) -> None:
                 break
             level += 1
         frame = frame.f_back
-    warnings.warn(f"{what} is deprecated: {advice}. {_GUIDE}", DeprecationWarning, stacklevel=level)
+    warnings.warn(deprecation(what, advice), DeprecationWarning, stacklevel=level)
 
 
 def removed(what: str, advice: str) -> str:

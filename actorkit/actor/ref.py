@@ -47,7 +47,7 @@ class ActorRef(Generic[M]):
         Raises ``Overloaded`` if the mailbox is full. To a stopped actor it is a dead letter.
         """
         if logs.here.decision is not None:
-            tell_when_durable(logs.here.decision, self, message)
+            tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
             return
         mailbox = self.mailbox
         if get_ident() != mailbox.thread:
@@ -69,7 +69,7 @@ class ActorRef(Generic[M]):
         these, the message was not and will not be handled. Cancelled, it may have got in.
         """
         if logs.here.decision is not None:
-            held: Coroutine[Any, Any, None] = tell_when_durable(logs.here.decision, self, message)
+            held: Coroutine[Any, Any, None] = tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
             return held
         return self.mailbox.put_in_line(message, deadline_s)
 

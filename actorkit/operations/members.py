@@ -89,6 +89,7 @@ def _reached(member: Member, label: str) -> str:
 
 
 async def shards_of(store: Store) -> Shards:
+    """Read the owner, epoch and head of every shard."""
     return Shards([ShardView(each.shard, each.owner, each.epoch, each.head) for each in await store.status()])
 
 

@@ -61,6 +61,11 @@ class GoldenHistory(msgspec.Struct):
     state: dict[str, Any] | None
     """The state's members after the events."""
 
+    def __post_init__(self) -> None:
+        # The first release stored the members next to a snapshot.
+        if self.state is not None and self.state.keys() == {"schema", "snapshot", "reads_as"}:
+            self.state = self.state["reads_as"]
+
 
 class GoldenFile(msgspec.Struct):
     """The records that journals may hold of one entity type."""

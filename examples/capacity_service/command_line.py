@@ -19,6 +19,7 @@ from actorkit import logs
 from actorkit import run as run_loop
 from actorkit.errors import ActorkitError
 from actorkit.log_writer import LogWriter
+from examples.capacity_service.deprecated import warn
 from examples.capacity_service.local_cluster import run_local_cluster
 from examples.capacity_service.node import CannotStart, Node, run_until_signal
 from examples.capacity_service.program import IN_A_CLONE, Program
@@ -125,7 +126,10 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     help="How long released reservations are remembered, at least.",
 )
 @option("--keys-max", type=click.IntRange(1), default=100_000, help="Idempotency keys that a pool remembers, at most.")
-def node(**options: Any) -> None:
+@option("--seeds", type=click.UNPROCESSED, hidden=True)
+@option("--secret-file", hidden=True)
+@option("--operator-tokens", type=click.Path(dir_okay=False, path_type=Path), hidden=True)
+def node(seeds: object, secret_file: str | None, **options: Any) -> None:
     """Runs one node until SIGTERM or SIGINT.
 
     It hands over what it has and ends with 0; a second signal ends it at once. Each option is also an environment
@@ -135,6 +139,12 @@ def node(**options: Any) -> None:
     # A node that cannot start says one line and no more, so what it logs while it starts is held back until it has.
     early = io.StringIO()
     logs.configure(json=not sys.stderr.isatty(), stream=early)
+    if seeds is not None:
+        warn("--seeds", "it is ignored, because nodes find each other through --journal")
+    if secret_file is not None:
+        warn("--secret-file", "it is ignored, because the journal holds the cluster's secret")
+    if settings.operator_tokens is not None:
+        warn("--operator-tokens", "use actorkit drain NAME --journal URL")
 
     def announce(started: Node) -> None:
         # Whoever reads may have gone, which is no reason to stop.

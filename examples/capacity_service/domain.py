@@ -16,9 +16,8 @@ from typing import Any
 
 from msgspec import UNSET, Struct, UnsetType, field
 
+from actorkit import Event, State, applies
 from actorkit.errors import Rejected
-from actorkit.persistence.events import Event
-from actorkit.persistence.state import State, applies
 from examples.capacity_service.ids import full_id
 
 __all__ = [

@@ -18,10 +18,11 @@ from prometheus_client import Histogram
 
 from actorkit import ActorSystem, Rejected
 from actorkit.errors import Overloaded, VersionNotReached
-from actorkit.operations.access import is_foreign_page, is_local
+from actorkit.operations import is_foreign_page, is_local
 from actorkit.problems import Problem
 from actorkit.readmodel import Derived
 from examples.capacity_service.answers import AsOf, PoolAnswer, PoolView, ReleaseAnswer, ReserveAnswer
+from examples.capacity_service.deprecated import TRAFFIC, Traffic
 from examples.capacity_service.domain import PoolNotFound
 from examples.capacity_service.entity import Pool, describe
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
@@ -78,32 +79,33 @@ def application(
 ) -> web.Application:
     """``deadline_s`` is that of each request. Without ``tokens`` everybody is answered."""
 
-    in_progress = 0
+    traffic = Traffic()
 
     @web.middleware
     async def answered(request: web.Request, handler: Handler) -> web.StreamResponse:
-        nonlocal in_progress
         begun_s = time.perf_counter()
-        in_progress += 1
+        traffic.in_progress += 1
+        problem_name = ""
         try:
             if not request.path.startswith("/health/"):
                 _admit(request, tokens)
             if stage() is Stage.STARTING and request.path != "/health/live":
                 raise Problem(503, "unavailable", "the node is starting", retryable=True)
-            if in_progress > REQUESTS_MAX:
+            if traffic.in_progress > REQUESTS_MAX:
                 raise Overloaded("the number of requests in progress", limit=REQUESTS_MAX)
             response = await handler(request)
         except ConnectionError:
             raise  # the client has hung up while it was sending: there is nobody to answer
         except Exception as error:  # noqa: BLE001 - whatever it is, the client gets a problem
-            response = _failed(request, error)
+            problem_name, response = _failed(request, error)
         finally:
-            in_progress -= 1
+            traffic.in_progress -= 1
         if stage() is Stage.ENDING:
             response.force_close()
         route = request.match_info.route.resource
         path = "" if route is None else route.canonical
         _duration_of(request.method, path, response.status).observe(time.perf_counter() - begun_s)
+        traffic.ended[request.method, path, response.status, problem_name] += 1
         await _with_the_others()
         return response
 
@@ -120,6 +122,7 @@ def application(
     app.router.add_get("/rpc/pools/{pool_id}", calls.pool)
     app.router.add_get("/rpc/reservations/{reservation_id}", calls.reservation)
     app[STREAMS] = set()
+    app[TRAFFIC] = traffic
     app.on_shutdown.append(end_streams)
     return app
 
@@ -137,7 +140,8 @@ def _admit(request: web.Request, tokens: BearerTokens | None) -> None:
             raise Problem(403, "forbidden", "without tokens a node on loopback does not answer pages of other sites")
 
 
-def _failed(request: web.Request, error: Exception) -> web.Response:
+def _failed(request: web.Request, error: Exception) -> tuple[str, web.Response]:
+    """Return the name of the problem and its response."""
     if isinstance(error, web.HTTPException):
         name = {404: "not-found", 405: "method-not-allowed", 413: "request-too-large"}.get(error.status, "")
         problem = Problem(error.status, name or "invalid-request", error.reason)
@@ -147,7 +151,7 @@ def _failed(request: web.Request, error: Exception) -> web.Response:
         problem = Problem.of(error, statuses=STATUSES, keyed="Idempotency-Key" in request.headers)
         if problem.status == 500:
             _log.error("http.internal_error", path=request.path, exc_info=error)
-    return web.Response(
+    return problem.name, web.Response(
         status=problem.status, headers=problem.headers, body=problem.json(), content_type=problem.media_type
     )
 

@@ -8,6 +8,7 @@ import signal
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 import structlog
@@ -15,6 +16,7 @@ from aiohttp import web
 
 from actorkit import ActorSystem, SystemSettings
 from actorkit.errors import ConfigurationError, JournalError
+from examples.capacity_service.deprecated import add_routes
 from examples.capacity_service.entity import Pool, PoolSettings
 from examples.capacity_service.files import read_text
 from examples.capacity_service.http import Stage, application
@@ -47,12 +49,16 @@ class Node:
         self.stage = Stage.STARTING
         self._labels: dict[str, str] = {}
         self.system = _system(settings, self._labels)
+        self.leave_requested = asyncio.Event()
+        """Set by a signal or by an operator. The caller of ``start`` then stops the node."""
+        clients, operators = _tokens(settings.http_tokens), _tokens(settings.operator_tokens)
         app = application(
             self.system,
             deadline_s=settings.request_deadline_s,
-            tokens=_tokens(settings),
+            tokens=clients | operators if clients and operators else clients,
             stage=lambda: self.stage,
         )
+        add_routes(app, self.system, operators=operators, leave=self.leave_requested.set)
         # What is left after a request's deadline is a defect, and is cut off.
         self._runner = web.AppRunner(
             app,
@@ -141,8 +147,7 @@ def _system(settings: NodeSettings, labels: dict[str, str]) -> ActorSystem:
         raise CannotStart(_reason(error)) from error
 
 
-def _tokens(settings: NodeSettings) -> BearerTokens | None:
-    file = settings.http_tokens
+def _tokens(file: Path | None) -> BearerTokens | None:
     if file is None:
         return None
     try:
@@ -161,12 +166,14 @@ async def run_until_signal(settings: NodeSettings, announce: Callable[[Node], No
     """Runs a node until SIGTERM or SIGINT; a second signal ends the process at once. Raises ``CannotStart``."""
     loop = asyncio.get_running_loop()
     node = Node(settings)
-    told_to_leave = asyncio.Event()
+    signalled = False
 
     def on_signal(number: int) -> None:
-        if told_to_leave.is_set():
+        nonlocal signalled
+        if signalled:
             os._exit(128 + number)
-        told_to_leave.set()
+        signalled = True
+        node.leave_requested.set()
         starting.cancel()
 
     starting = loop.create_task(node.start())
@@ -179,7 +186,7 @@ async def run_until_signal(settings: NodeSettings, announce: Callable[[Node], No
     announce(node)
     if settings.http_tokens is None and settings.http.host not in _LOOPBACK:
         _log.warning("http.open_to_all", http=node.http_address, advice="set --http-tokens")
-    await told_to_leave.wait()
+    await node.leave_requested.wait()
     _log.info("node.stopping", name=settings.name)
     await node.stop()
     _log.info("node.stopped", name=settings.name)

@@ -56,6 +56,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Where the other nodes reach this one, if that is another address than ``remoting``."""
     operations: Address | None = None
     """Where those who operate it ask; ``None``: nowhere."""
+    operator_tokens: Path | None = None
+    """Deprecated: the tokens that may drain the node through its HTTP port."""
     leave_delay_s: float = 0.0
     """How long a node that leaves is not ready, and serves as before, until it begins to hand over."""
 

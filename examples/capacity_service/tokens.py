@@ -77,6 +77,11 @@ class BearerTokens:
             raise ValueError(f"token {wrong} is none: letters, digits and ._~+/- are" if tokens else "it has no token")
         return cls(tokens)
 
+    def __or__(self, other: BearerTokens) -> BearerTokens:
+        both = BearerTokens(())
+        both._digests = self._digests | other._digests
+        return both
+
     def has(self, authorization: str) -> bool:
         """Whether a request's ``Authorization`` shows one of them."""
         scheme, _, token = authorization.partition(" ")

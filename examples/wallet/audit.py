@@ -18,7 +18,6 @@ from msgspec.msgpack import Decoder
 from actorkit import ActorSystem
 from actorkit.errors import JournalError
 from actorkit.journal.protocols import Recorded
-from actorkit.workflow.history import Began, Ended
 from examples.wallet.domain import Deposited, Moved, transfer
 
 __all__ = ["Audit", "Sums"]
@@ -26,6 +25,9 @@ __all__ = ["Audit", "Sums"]
 _PAGE: Final = 1_000
 _PAUSE_S: Final = 1.0
 _WALLET: Final = "wallet"
+_BEGAN: Final = "Began"
+_ENDED: Final = "Ended"
+"""The stored names of the first and the last event of a workflow run."""
 _log = structlog.get_logger("wallet")
 
 
@@ -101,8 +103,8 @@ class Audit:
 
     def _take(self, record: Recorded) -> None:
         kind, _, id = record.stream.partition("/")
-        if kind == transfer.name and record.type in (Began.event_name, Ended.event_name):
-            self._transfer(id).goes_on = record.type == Began.event_name
+        if kind == transfer.name and record.type in (_BEGAN, _ENDED):
+            self._transfer(id).goes_on = record.type == _BEGAN
         elif kind == _WALLET and record.type in (Deposited.event_name, Moved.event_name):
             event = _decode(record.payload)
             self._in_wallets += event.cents

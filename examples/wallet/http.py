@@ -20,7 +20,7 @@ from msgspec import Meta, Struct
 
 from actorkit import ActorSystem, CallError, Overloaded, Rejected, Unavailable
 from actorkit.errors import JournalError
-from actorkit.operations.access import is_foreign_page
+from actorkit.operations import is_foreign_page
 from examples.wallet.audit import Audit
 from examples.wallet.domain import Account, Wallet, Way, transfer
 

@@ -7,8 +7,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
+from actorkit._compat.settings import RetiredNodeSettings
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
@@ -29,10 +28,12 @@ __all__ = ["Node", "NodeSettings"]
 _REMOTING_PORT = 9080
 
 
-class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
+class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
     """The settings of every node: what runs on it."""
 
     entities: Sequence[type[PersistentActor[Any, Any]]] = ()
+    singletons: Sequence[type[PersistentActor[Any, Any]]] = ()
+    """Deprecated, like ``ActorSystem(singletons=...)``."""
     shards: int = 8
     system: SystemSettings = SystemSettings()
     restart_s: tuple[float, float] = (0.05, 1.0)
@@ -98,6 +99,7 @@ class Node:
                     shards=settings.shards,
                     entities=settings.entities,
                     listen=self.address,
+                    **({"singletons": settings.singletons} if settings.singletons else {}),
                     transport=SimulatedTransport(self._loop, self._network, self.address),
                     settings=settings.system,
                     clock=self.clock,
