@@ -7,13 +7,15 @@ from typing import Any
 
 import click
 
+from actorkit import __version__
 from actorkit._util.terminal import printable
+from actorkit.cli._compat import drain, members, shards
 from actorkit.cli.demo import demo
 from actorkit.cli.entities import entities, history
 from actorkit.cli.journal import journal
 from actorkit.cli.messages import messages
 from actorkit.cli.node import node
-from actorkit.cli.nodes import drain, members, shards, top
+from actorkit.cli.nodes import top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.replication import diff, lag
 from actorkit.cli.runs import runs
@@ -42,6 +44,7 @@ class _Commands(click.Group):
 
 
 @click.group(cls=_Commands)
+@click.version_option(__version__, prog_name="actorkit", message="%(prog)s %(version)s")
 def main() -> None:
     """Runs nodes, and inspects and operates a cluster.
 
