@@ -26,6 +26,7 @@ from actorkit.errors import (
     Overloaded,
     RecoveryFailed,
     Rejected,
+    StepFailed,
     Unavailable,
 )
 
@@ -72,6 +73,10 @@ class Problem(Exception):
                 return cls(422, "idempotency-key-reused", "the key came with another request before: take a new one")
             case InvalidId():
                 return cls(400, "invalid-request", str(error))
+            case StepFailed():
+                # Its text quotes the step's last exception, which may contain an internal address or a key.
+                status = (statuses or {}).get(error.code, 502)
+                return cls(status, error.code, "a service that this request depends on has failed")
             case Rejected():
                 status = (statuses or {}).get(error.code, 409)
                 return cls(status, error.code, error.reason or _title(error.code), members=error.details)

@@ -14,6 +14,7 @@ from actorkit.errors import (
     Overloaded,
     RecoveryFailed,
     Rejected,
+    StepFailed,
     Unavailable,
 )
 from actorkit.problems import Problem
@@ -28,6 +29,7 @@ from actorkit.problems import Problem
         (Unavailable("pool/p", "nobody is there"), 503, "unavailable", True),
         (JournalUnavailable("the disk is full"), 503, "unavailable", True),
         (OutcomeUnknown("pool/p", "late"), 504, "outcome-unknown", False),
+        (StepFailed("ask has failed 3 times: ?key=secret"), 502, "actorkit.step-failed", False),
         (HandlerFailed("pool/p", "secret"), 500, "internal-error", False),
         (RecoveryFailed("pool/p", "secret"), 500, "internal-error", False),
         (ZeroDivisionError("secret"), 500, "internal-error", False),
