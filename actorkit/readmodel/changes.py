@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from actorkit.readmodel.index import Entry
@@ -41,9 +41,13 @@ class Changes(Generic[V]):
         conditions: Mapping[str, Any],
         where: Callable[[V], object] | None,
         *,
+        ids: Iterable[str] | None = None,
         present: bool,
         after: int | None,
     ) -> None:
+        if isinstance(ids, str):
+            raise TypeError(f"ids is a collection of ids, not one id: write ids=[{ids!r}]")
+        self._ids = None if ids is None else frozenset(ids)
         self._values = values
         self._conditions = conditions
         self._where = where
@@ -56,7 +60,7 @@ class Changes(Generic[V]):
         self._fetched = self._told_to = after if after is not None and self.resumed else log.newest
         tells_present = present and not self.resumed
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
-        passing = self._passing(None) if tells_present or filtered else {}
+        passing = self._passing(self._ids) if tells_present or filtered else {}
         self._left: deque[str] = deque(passing if tells_present else ())
         """The ids whose newest values are told next."""
         self._present = tells_present
@@ -131,7 +135,8 @@ class Changes(Generic[V]):
         log, told = self._log, self._told
         self._told_to = self._fetched
         self._present = False
-        self._left.extend(key for key in log.since(self._fetched) if told.get(key) != log.number(key))
+        changed = (key for key in log.since(self._fetched) if self._ids is None or key in self._ids)
+        self._left.extend(key for key in changed if told.get(key) != log.number(key))
         self._fetched = log.newest
         told.clear()
 
@@ -159,5 +164,5 @@ class Changes(Generic[V]):
                     known.discard(id)
                 yield Change(id, None)
 
-    def _passing(self, ids: list[str] | None) -> dict[str, Entry[V]]:
+    def _passing(self, ids: Iterable[str] | None) -> dict[str, Entry[V]]:
         return self._values.find(self._conditions, where=self._where, ids=ids, limit=None).entries

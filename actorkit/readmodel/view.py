@@ -79,6 +79,7 @@ class View(Generic[V]):
         self,
         *,
         where: Callable[[V], object] | None = None,
+        ids: Iterable[str] | None = None,
         present: bool = False,
         after: int | None = None,
         **conditions: Any,
@@ -86,13 +87,13 @@ class View(Generic[V]):
         """Returns the changes from now on, as in ``async for change in view.changes()``; ``Changes`` says in which
         order.
 
-        ``present``: first everything that is there already, in the order of ids. With conditions, as for ``find``, only
-        what meets them; what does not any more is told once, as ``None``. ``after`` is the ``position`` of another
-        iterator over this view: it goes on from there (see ``resumed``), and may tell again of what has gone. Raises
-        ``Overloaded`` where too many follow the view already.
+        ``present``: first everything that is there already, in the order of ids. ``ids``, ``where`` and conditions
+        filter as for ``find``; an entry that no longer matches is yielded once, as ``None``. ``after`` is the
+        ``position`` of another iterator over this view: it goes on from there (see ``resumed``), and may repeat a
+        removal. Raises ``Overloaded`` where too many follow the view already.
         """
         self._check(self._name)
-        return Changes(self._values, conditions, where, present=present, after=after)
+        return Changes(self._values, conditions, where, ids=ids, present=present, after=after)
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
         """Keeps ``function`` of each value, such as its encoded form: computed when asked for, once for each value."""

@@ -51,9 +51,10 @@ STEPS = st.lists(
     ),
     max_size=80,
 )
+FILTERS = st.sampled_from([{}, {"region": "eu"}, {"ids": ["k1", "k2", "k5"]}, {"ids": KEYS[1:], "region": "eu"}])
 
 
-@given(STEPS, st.booleans(), st.sampled_from([{}, {"region": "eu"}]), st.booleans())
+@given(STEPS, st.booleans(), FILTERS, st.booleans())
 def test_a_reader_of_any_speed_knows_in_the_end_what_there_is(
     steps: list[tuple[str, Any, Any]], present: bool, conditions: dict[str, Any], by_where: bool
 ) -> None:
@@ -61,7 +62,7 @@ def test_a_reader_of_any_speed_knows_in_the_end_what_there_is(
     for number, key in enumerate(KEYS[:3]):
         values.publish(key, 1, Slot(["eu", "us"][number % 2], 0))
     view = View(values)
-    if by_where and conditions:
+    if by_where and conditions == {"region": "eu"}:
         changes = view.changes(present=present, where=lambda slot: slot.region == "eu")
     else:
         changes = view.changes(present=present, **conditions)
@@ -75,7 +76,8 @@ def test_a_reader_of_any_speed_knows_in_the_end_what_there_is(
             told += 1
             known = shown.get(change.id)
             if change.entry is None:
-                assert known is not None or not conditions, "nothing is told of what never passed the filter"
+                assert known is not None or "region" not in conditions, "what never passed the filter is left out"
+                assert change.id in conditions.get("ids", KEYS)
                 shown.pop(change.id, None)
             else:
                 assert known is None or known.version < change.entry.version, "versions only grow, and none comes twice"
@@ -88,7 +90,7 @@ def test_a_reader_of_any_speed_knows_in_the_end_what_there_is(
     assert changes.position == values.subscribe().newest
 
 
-@given(STEPS, st.sampled_from([{}, {"region": "eu"}]), st.integers(0, 80))
+@given(STEPS, FILTERS, st.integers(0, 80))
 def test_a_reader_that_comes_back_goes_on_where_it_was(
     steps: list[tuple[str, Any, Any]], conditions: dict[str, Any], away_at: int
 ) -> None:
@@ -119,6 +121,19 @@ def test_a_reader_that_comes_back_goes_on_where_it_was(
     for _ in range(3):
         read(50)
     assert shown == view.find(**conditions).entries
+
+
+def test_ids_are_read_once_and_may_be_none_at_all() -> None:
+    values: LwwMap[int] = LwwMap()
+    view = View(values)
+    some, none = view.changes(ids=iter(["a", "c"])), view.changes(ids=[])
+    for version in (1, 2):
+        for key in "abc":
+            values.publish(key, version, version)
+        assert [change.id for change in some.ready(5)] == ["a", "c"]
+        assert none.ready(5) == []
+    with pytest.raises(TypeError, match="not one id"):
+        view.changes(ids="abc")
 
 
 def test_a_position_that_this_view_never_had_begins_anew() -> None:
