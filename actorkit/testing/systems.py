@@ -31,7 +31,7 @@ __all__ = ["ALONE", "ActorSystems", "logging_set_up"]
 R = TypeVar("R")
 
 _DAY_S = 24 * 3600.0
-_TIME_MAX_S = 31 * _DAY_S
+_TIME_MAX_S = 5 * 366 * _DAY_S
 _SHARDS = 8
 ALONE = SystemSettings(
     cluster=ClusterSettings(lease_s=1000 * _DAY_S, announce_s=300 * _DAY_S),
@@ -51,7 +51,8 @@ class ActorSystems:
             again = await actor_system(Pool, journal=system.store)
             assert await again.get(Pool, "p").free() == 7
 
-    Time ends after a month: a test that is not over by then waits for what will never happen.
+    A test may skip up to five years. After that it fails with ``SimulationStuck``, since it probably waits for
+    something that never happens.
     """
 
     def __init__(self, seed: int = 0) -> None:

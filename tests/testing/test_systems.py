@@ -34,6 +34,13 @@ async def test_hours_pass_at_once_and_reminders_come_due(actor_system: ActorSyst
     assert system.region.entities == 0
 
 
+async def test_a_test_can_skip_a_year(actor_system: ActorSystems) -> None:
+    hall = (await actor_system(Hall)).get(Hall, "h")
+    await hall.add(seats=["a"])
+    await asyncio.sleep(366 * DAY_S)
+    assert await hall.take(1) == ["a"]
+
+
 async def test_another_system_goes_on_where_the_first_one_was(actor_system: ActorSystems) -> None:
     first = await actor_system(Hall)
     await first.get(Hall, "h").add(seats=["a"])
