@@ -77,6 +77,7 @@ __all__ = [
     "NotJoined",
     "OutcomeUnknown",
     "Overloaded",
+    "PendingCallMismatch",
     "RecoveryFailed",
     "Rejected",
     "RunCancelled",
@@ -272,6 +273,7 @@ class EventMismatch(DeclarationError):
     """
 
     _SHOWN_MAX = 20
+    _HEADLINE = "the classes of this program do not fit the events that the journal has:"
 
     def __init__(self, problems: Sequence[tuple[str, str]]) -> None:
         super().__init__(problems)
@@ -279,7 +281,7 @@ class EventMismatch(DeclarationError):
         """The mismatches, each with what to do about it."""
 
     def __str__(self) -> str:
-        lines = ["the classes of this program do not fit the events that the journal has:"]
+        lines = [self._HEADLINE]
         shown = self.problems[: self._SHOWN_MAX]
         for advice, alike in groupby(shown, key=itemgetter(1)):
             lines += [f"  - {what}" for what, _ in alike]
@@ -287,6 +289,16 @@ class EventMismatch(DeclarationError):
         if len(self.problems) > len(shown):
             lines.append(f"  - and {len(self.problems) - len(shown)} more")
         return "\n".join(lines)
+
+
+class PendingCallMismatch(EventMismatch):
+    """The journal has pending messages or reminders for commands that this program has renamed, changed or removed.
+
+    Raised when a program starts for the first time, but not after a rollback to one that has run before. Nothing has
+    been changed.
+    """
+
+    _HEADLINE = "the commands of this program do not fit the pending messages and reminders:"
 
 
 class ConfigurationError(ActorkitError, ValueError):

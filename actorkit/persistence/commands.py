@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from actorkit._compat.declarations import as_plain_handler
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["Addressed", "EntityReference", "HandlerDeclaration", "Method", "command", "query"]
 
 _DEADLINE_MAX_S: Final = 24 * 3600
+_OMITTED: Final = object()
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -97,7 +99,9 @@ class Method(Generic[P, R]):
 class HandlerDeclaration(Generic[A, P, R]):
     """The mark that ``@command`` and ``@query`` leave in the class; the class's declaration is built from it."""
 
-    def __init__(self, kind: Kind, function: Callable[..., Any]) -> None:
+    def __init__(self, kind: Kind, function: Callable[..., Any], *, name: str | None = None) -> None:
+        if name is not None and not (isinstance(name, str) and name.isidentifier()):
+            raise DeclarationError(f"@{kind}(name={name!r}) is invalid: a stored name is spelled like a method's name")
         if not inspect.isfunction(function):
             raise DeclarationError(f"@{kind} decorates a plain method, and only once: not {function!r}")
         if inspect.iscoroutinefunction(function):
@@ -111,6 +115,7 @@ class HandlerDeclaration(Generic[A, P, R]):
             )
         self.kind: Kind = kind
         self.function = function
+        self.stored_name = name or function.__name__
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
 
@@ -133,26 +138,36 @@ class HandlerDeclaration(Generic[A, P, R]):
 def command(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> HandlerDeclaration[A, P, R]: ...
 @overload
 def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
-def command(function: Callable[..., Any]) -> HandlerDeclaration[Any, Any, Any]:
+@overload
+def command(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
+def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     """Declares a method as a command: it looks at state and arguments, and decides: it may ``emit`` events, ``send``
     calls to others, and be ``remind``-ed of its own.
 
     It is a plain ``def`` and never waits; its reply leaves once its decision is durable. ``raise Rejected`` refuses the
     command and discards what it had decided; a refusal that must record something emits and returns.
+
+    ``name`` is the name under which calls are stored and sent; the default is the method's. When you rename a method,
+    give its old name here, so that pending messages, reminders, idempotency keys and workflow steps stay valid.
     """
-    return HandlerDeclaration("command", function)
+    declare = partial(HandlerDeclaration[Any, ..., Any], "command", name=name)
+    return declare if function is _OMITTED else declare(function)
 
 
 @overload
 def query(function: Callable[Concatenate[A, P], Coroutine[Any, Any, R]]) -> HandlerDeclaration[A, P, R]: ...
 @overload
 def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, R]: ...
-def query(function: Callable[..., Any]) -> HandlerDeclaration[Any, Any, Any]:
+@overload
+def query(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
+def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     """Declares a method as a query: it reads the state, and its answer is never stale.
 
-    It is a plain ``def``. Emitting in it raises. The answer leaves once everything it saw is durable.
+    It is a plain ``def``. Emitting in it raises. The answer leaves once everything it saw is durable. ``name`` is as
+    for ``command``.
     """
-    return HandlerDeclaration("query", function)
+    declare = partial(HandlerDeclaration[Any, ..., Any], "query", name=name)
+    return declare if function is _OMITTED else declare(function)
 
 
 class EntityReference:

@@ -19,7 +19,7 @@ from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import Event, EventCodec
-from actorkit.persistence.forms import Form, form_of
+from actorkit.persistence.forms import Form, form_of, stored_form
 from actorkit.persistence.published import Published
 from actorkit.persistence.signatures import Signature
 from actorkit.persistence.state import State
@@ -51,13 +51,23 @@ class EntityType:
         self._check_state(cls, state, events)
         self.codec = EventCodec(dict.fromkeys((*events, *state.appliers)))
         self.handlers: dict[str, Handler] = {}
+        """The commands and queries by the names of their methods."""
+        self.by_stored_name: dict[str, Handler] = {}
+        """The same handlers by the names under which their calls are stored and sent."""
         self.published: dict[str, Published[Any, Any]] = {}
         for method in dir(cls):
             member = getattr(cls, method, None)
             if isinstance(member, HandlerDeclaration):
                 signature = Signature(cls.__qualname__, member.function, namespace)
+                # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
+                signature.name = member.stored_name
                 invoke = signature.taking_copies(member.function)
-                self.handlers[method] = Handler(member.kind, signature, method, invoke)
+                handler = self.handlers[method] = Handler(member.kind, signature, member.stored_name, invoke)
+                if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
+                    raise DeclarationError(
+                        f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}: give one "
+                        f"of them another name, as in @{member.kind}(name='{handler.name}_v2')"
+                    )
             elif isinstance(member, Published):
                 member.declare(cls, namespace)
                 self.published[method] = member
@@ -87,9 +97,18 @@ class EntityType:
     def forms(self) -> dict[str, Form]:
         """The forms of its events as they are stored, by their names; and what its methods take, give and publish,
         by theirs with a dot before it, where another release could misread that."""
-        methods = {name: handler.signature for name, handler in self.handlers.items()} | self.published
+        methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published
         sent = {f".{name}": form_of(each.as_record()) for name, each in methods.items() if each.is_coded}
         return sent | {name: form_of(event) for name, event in self.codec.by_name.items()}
+
+    @cached_property
+    def command_forms(self) -> list[tuple[str, str]]:
+        """The stored name and the form of each command."""
+        return [
+            (name, stored_form(form_of(handler.signature.as_record())))
+            for name, handler in sorted(self.by_stored_name.items())
+            if handler.kind == "command"
+        ]
 
     def new_state(self) -> Any:
         return self.state()

@@ -253,7 +253,9 @@ class Entity:
             if decision.settles is None and (events or call.key is not None):
                 outcome = encode_outcome(b"" if call.key is None else call.digest, decision.encoded)
             append = self._append(decision, outcome)
-            answer = Answer(caller, decision.reply, None, self.sequence, append, False, is_last)
+            # The caller of a message is its delivery, which returns nothing.
+            reply = decision.reply if decision.settles is None else None
+            answer = Answer(caller, reply, None, self.sequence, append, False, is_last)
             answer.effects = decision.effects
             if events and self.entity_type.published:
                 answer.views = [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]

@@ -6,7 +6,8 @@ which another release reads as well.
 
 To tell *newer* from *forgotten*, the journal numbers programs in the order of their first start, by a digest of all
 that they declare, and each form has the number of the program that has stored it first. A program that is known already
-tolerates what came with later numbers; one that is new has to fit everything.
+tolerates what came with later numbers; one that is new has to fit everything. A new program also has to fit the
+pending messages and reminders. For that check, a change of commands alone makes a program new.
 """
 
 from __future__ import annotations
@@ -17,9 +18,10 @@ from math import inf
 from typing import Final, TypeAlias
 
 from actorkit.errors import DeclarationError, EventMismatch
-from actorkit.journal.protocols import Append, EventForm, FormStore, NewEvent, StoredForms
+from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.forms import left_out, misfits, stored_form
+from actorkit.persistence.pending import check_pending, commands_digest
 
 __all__ = ["MODULE", "KnownForms", "modules_of", "read_forms"]
 
@@ -121,7 +123,7 @@ class KnownForms:
 
 
 async def read_forms(
-    store: FormStore, declared: Mapping[str, EntityType | None], *, owns: bool = True
+    store: Store, declared: Mapping[str, EntityType | None], *, owns: bool = True
 ) -> tuple[KnownForms, list[str]]:
     """Checks a program against what the journal has; also tells what newer programs have stored that it cannot use.
 
@@ -135,12 +137,18 @@ async def read_forms(
     types = [entity_type for _, entity_type in sorted(declared.items()) if entity_type is not None]
     program = [form for entity_type in types for form in _declared(entity_type, 0)]
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
-    release = found.releases.get(digest)
+    # Entries are "events:commands"; earlier versions of actorkit wrote "events" alone.
+    release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
     problems, newer = _compared(found.forms, declared, inf if release is None else release)
     if problems:
         raise EventMismatch(problems)
-    if release is None:
-        release = await store.enter_release(digest)
+    entry = f"{digest}:{commands_digest(types)}" if owns else digest
+    if entry not in found.releases and (owns or release is None):
+        if owns and found.releases:
+            await check_pending(store, declared)
+        number = await store.enter_release(entry)
+        release = number if release is None else release
+    assert release is not None
     return KnownForms(found.forms, release), newer
 
 

@@ -53,7 +53,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         stored: StoredCall | None = None
         try:
             stored = decode_stored_call(data)
-            handler = entity_type.handlers.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
+            handler = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
             if handler is None or handler.kind != "command":
                 raise TypeError("it has no such command (any more)")
             args = handler.signature.decode_sent(stored.arguments, stored.digest)

@@ -249,7 +249,7 @@ class Region:
         """The handler of an entity type. Raises ``ConfigurationError`` where there is none."""
         if not name:
             return DELIVERY
-        handlers = self.known(entity_type).handlers
+        handlers = self.known(entity_type).by_stored_name
         if name not in handlers:
             raise ConfigurationError(
                 f"{entity_type} has no handler {name!r} in the program of node {self._node.name}, only "

@@ -1,0 +1,92 @@
+"""Checks that a new program can still handle the messages and reminders that wait in the outbox."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Mapping
+from hashlib import blake2b
+from typing import Final
+
+from actorkit.errors import PendingCallMismatch
+from actorkit.journal.protocols import KeptStore, Row, Store
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.messages import BUILT_IN_COMMANDS
+from actorkit.persistence.records import StoredCall, decode_stored_call
+
+__all__ = ["check_pending", "commands_digest"]
+
+_PAGE_ROWS: Final = 500
+_DUE_MAX: Final = 100_000
+_END_OF_TIME_US: Final = 1 << 62
+_INBOX: Final = "inbox/"
+"""The prefix of the sender of a posted command. One that does not fit is dead-lettered, so it stops no start."""
+
+_NO_COMMAND: Final = (
+    "if the method was renamed, keep the stored name: @command(name={name!r}); if it was removed, keep a command of "
+    "this name, which may do nothing, until these calls have been delivered"
+)
+_OTHER_PARAMETERS: Final = (
+    "keep the old parameters in a method marked with @command(name={name!r}) until these calls have been delivered, "
+    "and give the changed command another name; a new parameter only needs a default"
+)
+
+
+def commands_digest(types: Iterable[EntityType]) -> str:
+    """Changes whenever a program's commands or their parameters do."""
+    return blake2b(repr([(each.name, each.command_forms) for each in types]).encode(), digest_size=8).hexdigest()
+
+
+async def check_pending(store: Store, declared: Mapping[str, EntityType | None]) -> None:
+    """Reads the whole outbox. Raises ``PendingCallMismatch`` if ``declared`` has no command for some of its calls."""
+    counts = Counter[tuple[str, str]]()
+    first: dict[tuple[str, str], tuple[str, str, str]] = {}
+    async for sender, data in _pending(store):
+        try:
+            call = decode_stored_call(data)
+        except UNDECODABLE:
+            # A newer version of actorkit may have written it. The relay logs it when it is due.
+            continue
+        entity_type = declared.get(call.target.partition("/")[0])
+        if entity_type is None or sender.startswith(_INBOX):
+            continue
+        if (problem := _problem(entity_type, call)) is not None:
+            command = entity_type.name, call.handler
+            counts[command] += 1
+            first.setdefault(command, (call.target, *problem))
+    if counts:
+        raise PendingCallMismatch(
+            [
+                (f"{type}.{name}, {counts[type, name]:,} pending (one is for {target!r}): {why}", advice)
+                for (type, name), (target, why, advice) in sorted(first.items())
+            ]
+        )
+
+
+def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | None:
+    """Why the call cannot be delivered, and the remedy."""
+    handler = entity_type.by_stored_name.get(call.handler) or BUILT_IN_COMMANDS.get(call.handler)
+    if handler is None or handler.kind != "command":
+        return "no command has this name", _NO_COMMAND.format(name=call.handler)
+    try:
+        handler.signature.decode_sent(call.arguments, call.digest)
+    except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+        return f"the stored arguments do not fit {error}", _OTHER_PARAMETERS.format(name=call.handler)
+    return None
+
+
+async def _pending(store: Store) -> AsyncIterator[tuple[str, bytes]]:
+    """The sender and the encoded call of each message and reminder."""
+    if not isinstance(store, KeptStore):
+        # Other stores can only list the first messages of each ordered channel.
+        page = await store.read_due(range(store.shards), until_us=_END_OF_TIME_US, limit=_DUE_MAX, skip=())
+        for due in page.items:
+            for _, data in due.calls:
+                yield due.stream, data
+        return
+    starts: dict[str, Row] = {"message": (b"", b"", 0), "reminder": (b"", b"")}
+    for table, after in starts.items():
+        while rows := await store.read_rows(table, after=after, limit=_PAGE_ROWS):
+            for row in rows:
+                yield row[0].decode(), row[-1]
+            after = rows[-1][: len(after)]
