@@ -1,152 +1,202 @@
-"""``actorkit runs``: the runs of workflows."""
+"""``actorkit runs``: lists the runs of workflows, and retries, cancels, terminates or rewinds them."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import click
+import msgspec
 
 from actorkit import logs
-from actorkit.cli.opened import journal_option, print_table, shown_time, table_of, with_journal
-from actorkit.errors import Rejected
+from actorkit._util.terminal import printable
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import RunEntry, Store
+from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.workflow.history import Phase
+from actorkit.workflow.listing import PHASES, ListedRun, RunListing
 
 __all__ = ["runs"]
 
-_PAGE = 1_000
-_FOR_PEOPLE = (Phase.REFUSED, Phase.STUCK)
-_SHOWN_MAX = 1_000
-_ANSWERS_AT_ONCE = 100
+_SHOWN_MAX: Final = 1_000
+_CALLS_AT_ONCE: Final = 100
+_OLDER_MAX_H: Final = 24 * 365 * 50
 
-_runs = click.argument("names", metavar="[RUN]...", nargs=-1)
-_held = click.option("--held", is_flag=True, help="Those that cannot go on with the code of now.")
-_failed = click.option("--failed", is_flag=True, help="Those that were refused, and those that could not be undone.")
-_step = click.option("--step", help="Only those at this step, such as Wallet.hold.")
-_older = click.option("--older", type=float, metavar="HOURS", help="Only those that have begun so long ago.")
+_Action: TypeAlias = Callable[[ActorSystem, PersistenceId], Awaitable[Sequence[str]]]
+"""Acts on one run, and returns lines to print about it."""
+
+_names = click.argument("names", metavar="[RUN]...", nargs=-1)
 
 
-@click.group("runs", invoke_without_command=True)
-@journal_option
-@_held
-@_failed
-@_step
-@_older
-@click.pass_context
-def runs(context: click.Context, journal: str, held: bool, failed: bool, step: str | None, older: float | None) -> None:
-    """Shows the runs of workflows.
-
-    These are the ones that are asked for, or else how many there are.
-    """
-    context.obj = _Wanted(journal, _phases(held, failed), step, older)
-    if context.invoked_subcommand is None:
-        with_journal(journal, partial(_show_runs, context.obj))
-
-
-@runs.command("retry")
-@_runs
-@click.pass_obj
-def retry_runs(wanted: _Wanted, names: tuple[str, ...]) -> None:
-    """Has held runs tried again: these, as transfer/t-17, or all that match, as in `actorkit runs --held retry`."""
-    _tell_runs(wanted, names, "go_on", "to be tried again")
-
-
-@runs.command("cancel")
-@_runs
-@click.pass_obj
-def cancel_runs(wanted: _Wanted, names: tuple[str, ...]) -> None:
-    """Has runs end, and what they have done undone: these, or all that match."""
-    _tell_runs(wanted, names, "cancel", "cancelled")
-
-
-class _Wanted(NamedTuple):
-    """The runs that are asked for."""
+class _Filter(NamedTuple):
+    """The options of the group."""
 
     journal: str
+    workflow: str | None
     phases: tuple[str, ...]
     step: str | None
     older_h: float | None
 
     @property
-    def chooses(self) -> bool:
-        return bool(self.phases) or self.step is not None or self.older_h is not None
+    def is_set(self) -> bool:
+        return bool(self.phases) or any(each is not None for each in (self.workflow, self.step, self.older_h))
 
 
-def _phases(held: bool, failed: bool) -> tuple[str, ...]:
-    return ((Phase.HELD,) if held else ()) + (_FOR_PEOPLE if failed else ())
+@click.group("runs", invoke_without_command=True)
+@journal_option
+@click.option("--workflow", metavar="NAME", help="Only runs of this workflow.")
+@click.option("--phase", "phases", type=click.Choice(PHASES), multiple=True, help="Only this phase; may be repeated.")
+@click.option("--held", is_flag=True, help="Short for --phase held.")
+@click.option("--failed", is_flag=True, help="Short for --phase refused --phase stuck.")
+@click.option("--step", help="Only runs at this step, such as Wallet.hold.")
+@click.option("--older", type=float, metavar="HOURS", help="Only runs that started at least this long ago.")
+@as_json
+@click.pass_context
+def runs(
+    context: click.Context,
+    journal: str,
+    workflow: str | None,
+    phases: tuple[str, ...],
+    held: bool,
+    failed: bool,
+    step: str | None,
+    older: float | None,
+    as_json: bool,
+) -> None:
+    """List the workflow runs that match the options, or count all runs.
+
+    The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. They need a
+    running node.
+    """
+    if older is not None and not 0 <= older <= _OLDER_MAX_H:
+        raise click.BadParameter(f"give a number of hours from 0 to {_OLDER_MAX_H:,}", param_hint="--older")
+    phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
+    wanted = context.obj = _Filter(journal, workflow, phases, step, older)
+    if context.invoked_subcommand is None:
+        with_journal(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
 
 
-async def _show_runs(wanted: _Wanted, store: Store) -> None:
-    if not wanted.chooses:
-        table = table_of("workflow", "phase", "runs")
-        for (workflow, phase), count in sorted((await store.count_runs()).items()):
-            table.add_row(workflow, phase, str(count))
-        print_table(table)
+@runs.command("retry")
+@_names
+@click.pass_obj
+def retry_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
+    """Try held runs again, as in `actorkit runs --held retry`."""
+
+    async def retry(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
+        await _open_phase(system, pid)
+        await system.runner.tell(pid, "go_on")
+        return ()
+
+    _act_on(wanted, names, retry, "to be tried again")
+
+
+@runs.command("cancel")
+@_names
+@click.pass_obj
+def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
+    """Cancel runs and compensate their steps."""
+
+    async def cancel(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
+        phase = await _open_phase(system, pid)
+        await system.runner.tell(pid, "cancel")
+        if phase == Phase.HELD:
+            hint = "is held, so it is cancelled once its code is fixed; `terminate` ends it without compensation"
+            click.echo(printable(f"{pid} {hint}"), err=True)
+        return ()
+
+    _act_on(wanted, names, cancel, "cancelled")
+
+
+async def _count(as_json: bool, store: Store) -> None:
+    counts = sorted((await store.count_runs()).items())
+    if as_json:
+        rows = [{"workflow": workflow, "phase": phase, "runs": count} for (workflow, phase), count in counts]
+        click.echo(json.dumps(rows))
+        return
+    table = table_of("workflow", "phase", "runs")
+    for (workflow, phase), count in counts:
+        table.add_row(workflow, phase, str(count))
+    print_table(table)
+
+
+async def _list(wanted: _Filter, as_json: bool, store: Store) -> None:
+    if as_json:
+        click.echo("[", nl=False)
+        separator = ""
+        async for run in _matching(wanted, store):
+            click.echo(separator + json.dumps(msgspec.to_builtins(run)), nl=False)
+            separator = ",\n "
+        click.echo("]")
         return
     table = table_of("run", "phase", "step", "tries", "begun", "why")
     async for run in _matching(wanted, store):
         if table.row_count == _SHOWN_MAX:
-            table.caption = f"There are more than these {_SHOWN_MAX:,}: choose by --step or --older."
+            table.caption = f"More than {_SHOWN_MAX:,} runs match: narrow the options, or use --json to get all."
             break
-        table.add_row(run.stream, run.phase, run.step, str(run.tries or ""), shown_time(run.begun_us), run.why)
+        begun = f"{run.started_at:%Y-%m-%d %H:%M:%S}Z"
+        table.add_row(f"{run.workflow}/{run.id}", run.phase, run.step, str(run.tries or ""), begun, run.why)
     print_table(table)
 
 
-async def _matching(wanted: _Wanted, store: Store) -> AsyncIterator[RunEntry]:
-    until_us = None if wanted.older_h is None else int((time.time() - wanted.older_h * 3600) * 1e6)
-    for workflow, phase in sorted(await store.count_runs()):
-        if wanted.phases and phase not in wanted.phases:
-            continue
-        after: tuple[str, int, str] | None = None
-        while page := await store.read_runs(
-            workflow, phase, step=wanted.step, until_us=until_us, after=after, limit=_PAGE
-        ):
-            for run in page:
-                yield run
-            after = page[-1].step, page[-1].begun_us, page[-1].stream
+async def _matching(wanted: _Filter, store: Store) -> AsyncIterator[ListedRun]:
+    before = None if wanted.older_h is None else datetime.now(UTC) - timedelta(hours=wanted.older_h)
+    workflows = sorted({workflow for workflow, _ in await store.count_runs()})
+    if wanted.workflow is not None and wanted.workflow not in workflows:
+        known = ", ".join(workflows) or "none"
+        raise click.ClickException(printable(f"workflow {wanted.workflow!r} has no runs; these have some: {known}"))
+    for workflow in workflows if wanted.workflow is None else [wanted.workflow]:
+        listing = RunListing(store, workflow, phase=wanted.phases or None, step=wanted.step, started_before=before)
+        async for run in listing:
+            yield run
 
 
-def _tell_runs(wanted: _Wanted, names: tuple[str, ...], command: str, done: str) -> None:
-    """Has runs do something, and says which ones have refused. Their nodes have to be up."""
-    if bool(names) == wanted.chooses:
-        raise click.UsageError(
-            "give runs, such as transfer/t-17, or say which ones, as in `actorkit runs --held retry`"
-        )
-    for name in names:
-        if "/" not in name:
-            raise click.UsageError(f"{name!r} names no run: give the workflow, too, as in transfer/t-17")
+def _act_on(wanted: _Filter, names: tuple[str, ...], action: _Action, done: str) -> None:
+    """Acts on the named runs or on the matching ones. Exits with status 1 and lists the runs for which that failed."""
+    if bool(names) == wanted.is_set:
+        raise click.UsageError("name runs, such as transfer/t-17, or select them, as in `actorkit runs --held retry`")
+    named = [_pid_of(name) for name in dict.fromkeys(names)]
 
     async def work(store: Store) -> None:
-        streams = names or [run.stream async for run in _matching(wanted, store)]
-        refused: list[str] = []
-        # That this node comes and goes concerns nobody.
+        pids = named or [PersistenceId(run.workflow, run.id) async for run in _matching(wanted, store)]
+        failures: list[str] = []
+        # The log lines of this short-lived node are of no interest.
         logs.configure(level="ERROR")
         async with ActorSystem(wanted.journal, owns=False) as system:
-            for begin in range(0, len(streams), _ANSWERS_AT_ONCE):
-                asked = streams[begin : begin + _ANSWERS_AT_ONCE]
-                answers = await asyncio.gather(
-                    *(_tell(system, stream, command) for stream in asked),
-                    return_exceptions=True,
-                )
-                refused += [f"{name}: {error}" for name, error in zip(asked, answers, strict=True) if error is not None]
-        click.echo(f"{len(streams) - len(refused)} {done}")
-        if refused:
-            raise click.ClickException("\n".join(["not these:", *refused]))
+            for begin in range(0, len(pids), _CALLS_AT_ONCE):
+                batch = pids[begin : begin + _CALLS_AT_ONCE]
+                answers = await asyncio.gather(*(action(system, pid) for pid in batch), return_exceptions=True)
+                for pid, answer in zip(batch, answers, strict=True):
+                    if isinstance(answer, BaseException):
+                        failures.append(printable(f"{pid}: {answer}"))
+                        continue
+                    for line in answer:
+                        click.echo(printable(f"{pid}: {line}"))
+        click.echo(f"{len(pids) - len(failures)} {done}")
+        if failures:
+            raise click.ClickException("\n".join(["not these:", *failures]))
 
     with_journal(wanted.journal, work)
 
 
-async def _tell(system: ActorSystem, stream: str, command: str) -> None:
-    pid = PersistenceId.parse(stream)
-    phase = (await system.runner.tell(pid, "status")).phase
+def _pid_of(name: str) -> PersistenceId:
+    workflow, slash, id = name.partition("/")
+    if not slash:
+        raise click.UsageError(f"{name!r} names no run: give the workflow, too, as in transfer/t-17")
+    try:
+        return PersistenceId.checked(workflow, id)
+    except ConfigurationError as error:
+        raise click.UsageError(printable(f"{name!r:.100} names no run: {error}")) from error
+
+
+async def _open_phase(system: ActorSystem, pid: PersistenceId) -> str:
+    """The phase of a run. Raises ``Rejected`` if it has ended or does not exist."""
+    phase: str = (await system.runner.tell(pid, "status")).phase
     if phase not in (Phase.RUNNING, Phase.WAITING, Phase.HELD):
         raise Rejected(f"it has ended: it is {phase}" if phase else "there is no run of this id")
-    await system.runner.tell(pid, command)
-    if command == "cancel" and phase == Phase.HELD:
-        click.echo(f"{stream} is held: it hears of that once its code lets it go on", err=True)
+    return phase
