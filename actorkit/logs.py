@@ -8,16 +8,20 @@ lines. ``configure`` installs the processor that reads both; applications with a
 
 from __future__ import annotations
 
+import io
 import logging
 import sys
+import textwrap
 import threading
 from collections.abc import Mapping, MutableMapping
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TextIO, cast
+from typing import Any, Final, NamedTuple, Protocol, TextIO, cast
 
 import structlog
 
 from actorkit._util.log_writer import LogWriter
+from actorkit._util.terminal import printable
 
 __all__ = ["InProgress", "add_context", "configure", "current", "drain", "here", "logger"]
 
@@ -83,9 +87,8 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
         )
         processors += [tracebacks, structlog.processors.JSONRenderer(default=repr)]
     else:
-        processors += [
-            structlog.dev.ConsoleRenderer(colors=out.isatty(), exception_formatter=structlog.dev.plain_traceback)
-        ]
+        renderer = structlog.dev.ConsoleRenderer(colors=_is_terminal(out), exception_formatter=_write_traceback)
+        processors += [_escape_controls, renderer]
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
@@ -94,12 +97,78 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
     )
 
 
-def _writer(stream: TextIO) -> TextIO:
-    """Returns the writer for a stream. A stream that is only in memory is written at once."""
+class _Escaped(NamedTuple):
+    """Stands for a value whose own text has control characters."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
+
+
+def _escape_controls(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> dict[str, Any]:
+    """A structlog processor for the console: users' text can neither control the terminal nor fake a log line."""
+    escaped: dict[str, Any] = {}
+    for name, value in line.items():
+        if name == "event":
+            value = printable(str(value))
+        elif name in ("stack", "exception"):
+            value = value and _indented(str(value))
+        elif name != "exc_info":
+            text = value if isinstance(value, str) else repr(value)
+            if printable(text) != text:
+                value = _Escaped(printable(repr(value)))
+        escaped[printable(name)] = value
+    return escaped
+
+
+def _write_traceback(out: TextIO, exc_info: structlog.typing.ExcInfo) -> None:
+    text = io.StringIO()
+    structlog.dev.plain_traceback(text, exc_info)
+    out.write(_indented(text.getvalue()))
+
+
+def _indented(text: str) -> str:
+    return textwrap.indent(printable(text, keep_newlines=True), "    ")
+
+
+# Celery, mod_wsgi and others replace sys.stderr with an object that has little more than `write`. Without a console
+# it is None.
+
+
+def _is_terminal(stream: TextIO) -> bool:
     try:
-        stream.fileno()
-    except (OSError, ValueError):
-        return stream
+        return stream.isatty()
+    except (AttributeError, OSError, ValueError):
+        return False
+
+
+def _has_descriptor(stream: TextIO) -> bool:
+    try:
+        return stream.fileno() >= 0
+    except (AttributeError, NotImplementedError, OSError, TypeError, ValueError):
+        return False
+
+
+class _DirectWriter:
+    """Writes to a stream that has no file descriptor. A line that the stream does not take is lost."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> None:
+        with suppress(AttributeError, OSError, ValueError):
+            self._stream.write(text)
+            self._stream.flush()
+
+    def flush(self) -> None:
+        """Does nothing: ``write`` has flushed."""
+
+
+def _writer(stream: TextIO) -> TextIO:
+    """Returns the writer for a stream. A stream without a file descriptor is written at once."""
+    if not _has_descriptor(stream):
+        return cast("TextIO", _DirectWriter(stream))
     writer = _writers.get(id(stream))
     if writer is None:
         writer = _writers[id(stream)] = LogWriter(stream)

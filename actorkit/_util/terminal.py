@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["printable"]
+import msgspec
+
+__all__ = ["printable", "printable_json"]
 
 # C0 and C1 controls, line and paragraph separators, controls that reorder text, and surrogates, which UTF-8 lacks.
 _UNSAFE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -22,3 +24,9 @@ def printable(text: str, *, keep_newlines: bool = False) -> str:
     if keep_newlines:
         return "\n".join(map(printable, text.split("\n")))
     return _UNSAFE.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def printable_json(value: object) -> str:
+    """Encodes a value as one line of JSON, which also escapes the unsafe characters that JSON itself allows."""
+    text = msgspec.json.encode(value).decode()
+    return text if text.isprintable() else _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import AsyncIterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
 import msgspec
 
+from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.changes import Change, changes
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.history import HistoryEntry, plain, read_history
+from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
 from actorkit.persistence.known_forms import modules_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
@@ -25,21 +26,24 @@ from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refu
 __all__ = ["entities", "history"]
 
 _IDS_AT_ONCE = 10_000
+_EVENTS_AT_ONCE = 1_000
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @click.command()
 @click.argument("type")
+@click.option("--json", "as_json", is_flag=True, help="Print each id as a JSON string, which is exact for any id.")
 @journal_option
-def entities(type: str, journal: str) -> None:
+def entities(type: str, as_json: bool, journal: str) -> None:
     """Prints the ids of all entities of a TYPE, one a line.
 
     A TYPE is the name of a class, or what its class line says. `actorkit journal stats` has all of them.
     """
 
     async def show(store: Store) -> None:
-        last = ""
+        last, shown = "", printable_json if as_json else printable
         while streams := await store.streams(type, after=last, limit=_IDS_AT_ONCE):
-            click.echo("\n".join(stream.partition("/")[2] for stream in streams))
+            click.echo("\n".join(shown(stream.partition("/")[2]) for stream in streams))
             last = streams[-1]
         if not last:
             raise click.ClickException(f"there is no entity of the type {type!r}: `actorkit journal stats` shows which")
@@ -50,17 +54,25 @@ def entities(type: str, journal: str) -> None:
 @click.command()
 @click.argument("entity")
 @click.option("--at", metavar="VERSION|TIME", help="Only the last event until then, and the state after it.")
+@click.option(
+    "--changes/--states",
+    "only_changes",
+    default=None,
+    help="Show what each event changed, or the whole state after it. With --json or --at the default is --states.",
+)
 @as_json
 @journal_option
-def history(entity: str, at: str | None, as_json: bool, journal: str) -> None:
+def history(entity: str, at: str | None, only_changes: bool | None, as_json: bool, journal: str) -> None:
     """Shows what has happened to an ENTITY, such as pool/gpu-a100.
 
-    Of each event: when it was, which command has caused it, and the state after it. Nodes may run meanwhile. A TIME is
-    as in 2026-01-31T12:00, in UTC unless it says otherwise.
+    It prints each event with its time, its command and what it changed, and then the last state. Nodes may run
+    meanwhile. A TIME is as in 2026-01-31T12:00, in UTC unless it has an offset.
 
     The state needs the entity's class, whose module is imported from here or from where Python finds it. Runs of
     workflows are shown without a state.
     """
+    if only_changes is None:
+        only_changes = not as_json and at is None
 
     async def show(store: Store) -> None:
         if not await store.read_stream(entity, after=0, limit=1):
@@ -70,14 +82,22 @@ def history(entity: str, at: str | None, as_json: bool, journal: str) -> None:
         type, forms = PersistenceId.parse(entity).type, await store.read_forms()
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
-        shown = False
-        async for entry in _entries(store, entity, entity_type, at):
+        after = 0 if at is None else await _version_at(store, entity, at) - 1
+        if at is not None and (after < 0 or not await store.read_stream(entity, after=after, limit=1)):
+            raise click.ClickException(f"there is no event of {entity} at {at}")
+        state = None
+        if only_changes and entity_type is not None:
+            past, _ = await read_past(store, entity_type, entity, page_events=_EVENTS_AT_ONCE, version=after)
+            state = plain(past.state)
+        async for entry in read_history(store, entity, entity_type, after=after, limit=None if at is None else 1):
             if is_run:
                 entry.fields.update({name: _of_a_run(name, value) for name, value in entry.fields.items()})
-            click.echo(msgspec.json.encode(entry) if as_json else _for_people(entry))
-            shown = True
-        if not shown:
-            raise click.ClickException(f"there is no event of {entity} at {at}")
+            changed = None
+            if state is not None:
+                changed, state = [*changes(state, entry.state)], entry.state
+            click.echo(_for_programs(entry, changed) if as_json else _for_people(entry, changed))
+        if state is not None and not as_json:
+            click.echo(printable(f"state: {_named(state)}"))
 
     with_journal(journal, show)
 
@@ -94,18 +114,8 @@ def _class_of(type: str, forms: Any) -> EntityType | None:
         if (declared := declared_types(()).get(type)) is not None:
             return declared
         why = f"{module} has no such class any more"
-    click.echo(f"without the state after each event, since {why}", err=True)
+    click.echo(printable(f"without the state after each event, since {why}"), err=True)
     return None
-
-
-async def _entries(
-    store: Store, entity: str, entity_type: EntityType | None, at: str | None
-) -> AsyncIterator[HistoryEntry]:
-    after = 0 if at is None else await _version_at(store, entity, at) - 1
-    if after < 0:
-        return
-    async for entry in read_history(store, entity, entity_type, after=after, limit=None if at is None else 1):
-        yield entry
 
 
 async def _version_at(store: Store, entity: str, at: str) -> int:
@@ -116,7 +126,7 @@ async def _version_at(store: Store, entity: str, at: str) -> int:
         time = datetime.fromisoformat(at)
     except ValueError:
         raise click.UsageError(f"--at is a version, as in 12, or a time, as in 2026-01-31T12:00, not {at!r}") from None
-    time_us = int((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1e6)
+    time_us = ((time if time.tzinfo else time.replace(tzinfo=UTC)) - _EPOCH) // timedelta(microseconds=1)
     low, high = 0, 1
     # Times never decrease, so it is found by halving.
     while (event := await store.read_stream(entity, after=high - 1, limit=1)) and event[0].time_us <= time_us:
@@ -150,14 +160,25 @@ def _outcome(outcome: StepOutcome) -> dict[str, Any]:
     return {"step": outcome.name, "reply": plain(msgspec.msgpack.decode(outcome.reply)) if outcome.reply else None}
 
 
-def _for_people(entry: HistoryEntry) -> str:
-    fields = ", ".join(f"{name}={value!r}" for name, value in entry.fields.items())
+def _for_programs(entry: HistoryEntry, changed: list[Change] | None) -> str:
+    if changed is None:
+        return printable_json(entry)
+    return printable_json({**msgspec.to_builtins(msgspec.structs.replace(entry, state=None)), "changes": changed})
+
+
+def _named(values: dict[str, Any]) -> str:
+    return ", ".join(f"{name}={value!r}" for name, value in values.items())
+
+
+def _for_people(entry: HistoryEntry, changed: list[Change] | None) -> str:
     cause = f" (caused by {entry.cause})" if entry.cause else ""
-    what = f"{entry.event}({fields})" if entry.event else "messages or reminders"
+    what = f"{entry.event}({_named(entry.fields)})" if entry.event else "messages or reminders"
     lines = [
         f"{entry.version}  {entry.time:%Y-%m-%d %H:%M:%S.%f}Z  {what}",
         f"    by {entry.by} {entry.command}{cause}",
     ]
-    if entry.state is not None:
-        lines.append("    then " + ", ".join(f"{name}={value!r}" for name, value in entry.state.items()))
-    return "\n".join(lines)
+    if changed is not None:
+        lines += [f"    {change}" for change in changed]
+    elif entry.state is not None:
+        lines.append(f"    then {_named(entry.state)}")
+    return "\n".join(map(printable, lines))

@@ -10,11 +10,13 @@ import msgspec
 
 from actorkit.cli.opened import journal_option, print_table, shown_time, table_of, with_journal
 from actorkit.journal.protocols import RefusedCall, Store
+from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 
 __all__ = ["messages"]
 
 _PAGE = 1_000
+_CELL_MAX_CHARS = 2_000
 _ids = click.argument("ids", type=int, nargs=-1)
 _every = click.option("--all", "every", is_flag=True, help="All that there are.")
 
@@ -87,7 +89,19 @@ async def _refused(store: Store) -> list[RefusedCall]:
 
 def _described(refused: RefusedCall) -> Sequence[str]:
     call, refusal = decode_stored_call(refused.call), decode_outcome(refused.refusal).rejection()
-    arguments: dict[str, Any] = msgspec.msgpack.decode(call.arguments)
-    what = f"{call.handler}({', '.join(f'{name}={value!r}' for name, value in arguments.items())})"
+    what = f"{call.handler}({_arguments(call.arguments)})"
     why = "" if refusal is None else f"{refusal.code}: {refusal.reason}".removesuffix(": ")
-    return str(refused.id), shown_time(refused.time_us), refused.sender, refused.target, what, why
+    return str(refused.id), shown_time(refused.time_us), *map(_shortened, (refused.sender, refused.target, what, why))
+
+
+def _arguments(encoded: bytes) -> str:
+    try:
+        arguments: dict[str, Any] = msgspec.msgpack.decode(encoded)
+        return ", ".join(f"{name}={value!r}" for name, value in arguments.items())
+    except (*UNDECODABLE, TypeError):
+        return f"{len(encoded):,} bytes"
+
+
+def _shortened(text: str) -> str:
+    """Laying out a table takes seconds for each megabyte in a cell."""
+    return text if len(text) <= _CELL_MAX_CHARS else f"{text[:_CELL_MAX_CHARS]}… ({len(text):,} characters)"

@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from rich.live import Live
 from rich.table import Table
 
+from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, tables_console, with_journal
 from actorkit.journal.protocols import Store
 from actorkit.operations.access import operator_token
@@ -35,7 +36,7 @@ def members(journal: str, as_json: bool) -> None:
     async def show(store: Store) -> None:
         found = members_of(await living_members(store))
         if as_json:
-            click.echo(msgspec.json.encode(found))
+            click.echo(printable_json(found))
             return
         # Addresses are copied from it, so they are to fit into a line.
         table = table_of("name", "HTTP", "remoting", "operations", "status")
@@ -58,7 +59,7 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
     async def show(store: Store) -> None:
         found = await shards_of(store)
         if as_json:
-            click.echo(msgspec.json.encode(found))
+            click.echo(printable_json(found))
             return
         if every:
             table = table_of("shard", "owner", "epoch", "head")
@@ -106,6 +107,7 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
                 return
             if time.monotonic() > until_s:
                 raise click.ClickException(f"{node} has not left within {within_s} s, and goes on leaving")
+            await asyncio.sleep(_POLL_S)
 
     with_journal(journal, tell)
 

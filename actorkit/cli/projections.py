@@ -12,6 +12,7 @@ import click
 from prometheus_client import start_http_server
 
 from actorkit import logs
+from actorkit._util.terminal import printable
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError
@@ -114,7 +115,7 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         async with Projections(journal, database, [_declared(name) for name in names]):
-            click.echo(f"{', '.join(names)} follow {journal}")
+            click.echo(f"{', '.join(names)} follow the journal")
             await stopped.wait()
 
     _with_database(database, work, creates=True)
@@ -355,9 +356,9 @@ def verify(table: str, every: float | None, delay: float, metrics: str | None, d
             without = f"; {left_out} left out, of which events were put aside" if left_out else ""
             click.echo(f"{compared} entities compared, {len(wrong)} rows differ{without}")
             if wrong and every is None:
-                raise click.ClickException("\n".join(wrong[:100]))
+                raise click.ClickException("\n".join(map(printable, wrong[:100])))
             for line in wrong[:100]:
-                click.echo(line, err=True)
+                click.echo(printable(line), err=True)
             if every is None:
                 return
             await asyncio.sleep(every)
@@ -409,10 +410,9 @@ def show(id: int, database: str) -> None:
             row = (await db.execute(sa.select(kept.LETTER).where(kept.LETTER.c.id == id))).first()
         if row is None:
             raise click.ClickException(f"there is no dead letter {id}")
-        click.echo(
-            f"{row.stream.decode()}, event {row.sequence}: {row.event}, version {row.event_version}, {row.state}"
-        )
-        click.echo(f"{msgspec.msgpack.decode(row.payload)}\n{row.trace}")
+        stream = printable(row.stream.decode())
+        click.echo(f"{stream}, event {row.sequence}: {row.event}, version {row.event_version}, {row.state}")
+        click.echo(printable(f"{msgspec.msgpack.decode(row.payload)}\n{row.trace}", keep_newlines=True))
 
     _with_database(database, work)
 
