@@ -37,7 +37,7 @@ def test_what_is_wrong_exits_with_1(history: History, tmp_path: Path, capsys: py
     path = written(tmp_path / "history.jsonl", History(wrong))
     assert main([path, "--model", MODEL]) == 1
     assert "contradict each other" in capsys.readouterr().out
-    assert main([path, "--model", MODEL, "--type", "other"]) == 0
+    assert main([path, "--model", MODEL, "--type", "other"]) == 2
     assert main([path, "--model", MODEL, "--steps", "3"]) == 1
 
 
@@ -57,3 +57,47 @@ def test_what_cannot_be_read_exits_with_2(
     assert main([str(path), "--model", model]) == 2
     assert why in capsys.readouterr().err
     assert main([str(tmp_path / "none"), "--model", MODEL]) == 2
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_a_history_may_have_a_byte_order_mark(
+    history: History, tmp_path: Path, capsys: pytest.CaptureFixture[str], encoding: str, end: str
+) -> None:
+    path = tmp_path / "history.jsonl"
+    assert main([written(path, history), "--model", MODEL]) == 0
+    expected = capsys.readouterr().out
+    path.write_bytes(("\ufeff" + path.read_text().replace("\n", end)).encode(encoding))
+    assert main([str(path), "--model", MODEL]) == 0
+    assert capsys.readouterr().out == expected
+    assert History.from_lines("".join(history.lines()).encode("utf-8-sig").splitlines()) == history
+
+
+POOL_MODEL = "examples.capacity_service.model:PoolModel"
+UNKNOWN = '{"number":7,"client":"c","entity":"pool/p","name":"grow\\u001b","invoked_us":1,'
+UNKNOWN += '"completed_us":2,"outcome":"replied"}'
+
+
+@pytest.mark.parametrize(
+    ("lines", "options", "why"),
+    [
+        (UNKNOWN, ["--type", "Pool"], "no entity of the type 'Pool'; it has pool"),
+        (UNKNOWN, [], r"operation 7 (grow\x1b of pool/p): ValueError: a pool has no operation"),
+        (UNKNOWN.replace("grow\\u001b", "reserve"), [], "operation 7 (reserve of pool/p)"),
+        (UNKNOWN, ["--model", "tests.checkers.models"], "as in package.module:Model"),
+        (UNKNOWN, ["--model", "builtins:object"], "the model failed"),
+        ("", [], "the history has no operations"),
+        (UNKNOWN.replace('"c"', '"Zoë"'), [], "line 2 of the history: it is not UTF-8"),
+        (UNKNOWN.replace("}", ',"value":' + "[" * 100_000), [], "line 2 of the history"),
+    ],
+    ids=["type", "operation", "arguments", "no class", "no model", "empty", "latin-1", "deep"],
+)
+def test_a_history_that_was_not_checked_exits_with_2(
+    lines: str, options: list[str], why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "history.jsonl"
+    path.write_text('{"format":1}\n' + lines, encoding="latin-1")
+    assert main([str(path), "--model", POOL_MODEL, *options]) == 2
+    shown = capsys.readouterr()
+    assert (shown.out, len(shown.err.splitlines())) == ("", 1)
+    assert why in shown.err

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import io
 import sys
-from collections.abc import Sequence
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
-from actorkit.testing.checkers.history import History, HistoryError
-from actorkit.testing.checkers.linearizability import check_linearizable
+from actorkit._util.terminal import printable
+from actorkit.testing.checkers.history import History, HistoryError, Operation
+from actorkit.testing.checkers.linearizability import EntityVerdict, check_linearizable
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.report import render
 
@@ -18,7 +21,7 @@ __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Prints the verdict. 0: all of it can be explained; 1: it cannot, or the search gave up; 2: it cannot be read."""
+    """Prints the verdict. Returns 0 if linearizable, 1 if not or if the search gave up, 2 if nothing was checked."""
     parser = argparse.ArgumentParser(
         prog="python -m actorkit.testing.checkers", description="Is a recorded history linearizable?"
     )
@@ -27,26 +30,82 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--type", help="only entities of this type, as in pool")
     parser.add_argument("--steps", type=int, default=500_000, help="how often the model is asked, for each entity")
     options = parser.parse_args(arguments)
+    if options.steps < 1:
+        parser.error("--steps is at least 1")
     try:
         model = _model(options.model)
-        with options.history.open("rb") as lines:
-            history = History.from_lines(lines)
-    except (HistoryError, OSError, ImportError, AttributeError, TypeError) as error:
-        sys.stderr.write(f"{options.history}: {error}\n")
+        history = _history(options.history)
+        verdicts = _verdicts(history, model, options.type, options.steps)
+    except _CannotCheck as error:
+        sys.stderr.write(printable(f"{options.history}: {error}") + "\n")
         return 2
-    models = model if options.type is None else {options.type: model}
-    verdicts = check_linearizable(history, models, steps_max=options.steps)
     seed = "" if history.seed is None else f"seed {history.seed}; "
     if seed or history.ran:
-        sys.stdout.write(f"{seed}{history.ran}\n")
+        sys.stdout.write(printable(f"{seed}{history.ran}") + "\n")
     sys.stdout.write(render(verdicts) + "\n")
     return 0 if all(verdict.ok for verdict in verdicts) else 1
 
 
+class _CannotCheck(Exception):
+    """There is no verdict, for the reason in the message."""
+
+
 def _model(name: str) -> Model[Any]:
     module, _, attribute = name.partition(":")
-    model: Model[Any] = getattr(importlib.import_module(module), attribute)()
+    if not module or not attribute:
+        raise _CannotCheck(f"--model is a module and a class, as in package.module:Model, not {name!r}")
+    try:
+        model: Model[Any] = getattr(importlib.import_module(module), attribute)()
+    except Exception as error:
+        raise _CannotCheck(f"the model {name} cannot be loaded: {type(error).__name__}: {error}") from error
     return model
+
+
+def _history(path: Path) -> History:
+    try:
+        with path.open("rb") as file:
+            # Windows PowerShell saves redirected output as UTF-16.
+            encoding = "utf-16" if file.peek(2).startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8"
+            with io.TextIOWrapper(file, encoding, errors="surrogateescape") as lines:
+                return History.from_lines(lines)
+    except (HistoryError, OSError, UnicodeError) as error:
+        raise _CannotCheck(str(error)) from error
+
+
+def _verdicts(history: History, model: Model[Any], entity_type: str | None, steps_max: int) -> list[EntityVerdict]:
+    types = sorted({operation.entity.partition("/")[0] for operation in history.operations})
+    if not types:
+        raise _CannotCheck("the history has no operations, so there is nothing to check")
+    if entity_type is not None and entity_type not in types:
+        raise _CannotCheck(f"the history has no entity of the type {entity_type!r}; it has {', '.join(types)}")
+    watched = cast("Model[Any]", _WatchedModel(model))
+    try:
+        return check_linearizable(
+            history, watched if entity_type is None else {entity_type: watched}, steps_max=steps_max
+        )
+    except _CannotCheck:
+        raise
+    except Exception as error:
+        raise _CannotCheck(f"the model failed: {type(error).__name__}: {error}") from error
+
+
+class _WatchedModel:
+    """Forwards to a model, and names the operation if the model fails on one."""
+
+    def __init__(self, model: Model[Any]) -> None:
+        self._model = model
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._model, name)
+
+    def step(self, state: Any, operation: Operation) -> Collection[Any]:
+        try:
+            return self._model.step(state, operation)
+        except Exception as error:
+            raise _CannotCheck(
+                f"the model failed on operation {operation.number} ({operation.name} of {operation.entity}): "
+                f"{type(error).__name__}: {error}. Correct the history or the model, or choose entities with --type."
+            ) from error
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ operation a line. Values are plain (what JSON can hold), so that a history outli
 from __future__ import annotations
 
 import enum
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
@@ -123,7 +124,7 @@ class History(msgspec.Struct, frozen=True):
     @classmethod
     def from_lines(cls, lines: Iterable[str | bytes]) -> History:
         """Reads what ``lines`` wrote. Raises ``HistoryError`` at the first line that is not as it must be."""
-        numbered = ((number, line) for number, line in enumerate(lines, 1) if line.strip())
+        numbered = ((number, line) for number, line in enumerate(map(_without_mark, lines), 1) if line.strip())
         first = next(numbered, None)
         if first is None:
             raise HistoryError(1, "there is none: a history begins with a header, at least")
@@ -142,10 +143,16 @@ class History(msgspec.Struct, frozen=True):
         return cls(tuple(operations), header.seed, header.ran)
 
 
+def _without_mark(line: str | bytes) -> str | bytes:
+    return line.removeprefix("\ufeff") if isinstance(line, str) else line.removeprefix(BOM_UTF8)
+
+
 def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
     try:
         return msgspec.json.decode(line, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except UnicodeError as error:
+        raise HistoryError(number, "it is not UTF-8; save the file as UTF-8") from error
+    except (msgspec.MsgspecError, RecursionError) as error:
         raise HistoryError(number, f"it is no {what}: {error}") from error
 
 

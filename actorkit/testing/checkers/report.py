@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._util.terminal import printable
 from actorkit.testing.checkers.attempts import Effect
 from actorkit.testing.checkers.history import Operation, Outcome, Violation
 from actorkit.testing.checkers.linearizability import EntityVerdict, Verdict
@@ -27,7 +28,7 @@ def render(verdicts: Iterable[EntityVerdict], violations: Iterable[Violation] = 
     operations, steps = sum(each.operations for each in verdicts), sum(each.steps for each in verdicts)
     parts = [f"{len(verdicts)} entities, {operations} operations, {steps} steps: {said}"]
     parts += [render_verdict(each) for each in verdicts if not each.ok]
-    parts += [str(violation) for violation in violations]
+    parts += [printable(str(violation)) for violation in violations]
     return "\n\n".join(parts)
 
 
@@ -39,7 +40,7 @@ def render_verdict(verdict: EntityVerdict) -> str:
     lines += [f"  {contradiction}" for contradiction in verdict.contradictions]
     if verdict.wrong is not None:
         lines += _wrong(verdict.wrong)
-    return "\n".join(lines)
+    return "\n".join(map(printable, lines))
 
 
 def _wrong(wrong: WrongHistory) -> Iterator[str]:
