@@ -11,11 +11,12 @@ from heapq import nlargest
 from pathlib import Path
 from typing import Annotated
 
-from fastapi import Body, Depends, FastAPI, Request
+from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import FileResponse, JSONResponse
 
 from actorkit import ActorkitError, ActorSystem
 from actorkit.problems import Problem
+from examples.ticket_shop.bodies import CheckedBodies
 from examples.ticket_shop.domain import HALL, Approval, Basket, Holder, Order, Seat, purchase
 
 __all__ = ["app"]
@@ -31,6 +32,7 @@ async def lifespan(_: FastAPI) -> AsyncGenerator[dict[str, ActorSystem]]:
 
 
 app = FastAPI(title="Tickets", lifespan=lifespan)
+app.add_middleware(CheckedBodies)
 
 
 def _system(request: Request) -> ActorSystem:
@@ -101,6 +103,8 @@ async def _listed(system: ActorSystem, id: str, basket: Basket) -> Listed:
 @app.put("/orders/{id}")
 async def place(system: System, id: str, basket: Basket, card: Text) -> None:
     """The client makes the id: so an order that it sends twice is one order."""
+    if id in (".", ".."):
+        raise HTTPException(400, f"{id!r} cannot be an order's id, because browsers remove it from paths")
     await system.get(Order, id).place(basket, card)
 
 

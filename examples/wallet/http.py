@@ -7,6 +7,8 @@ request again is the same transfer, and waits for its end, too.
 from __future__ import annotations
 
 import asyncio
+import re
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -133,6 +135,7 @@ async def wallet(request: web.Request) -> web.Response:
     system, id = request.app[SYSTEM], request.match_info["id"]
     account: Account
     if at := request.query.get("at"):
+        at = re.sub(r" (?=\d\d:\d\d\Z)", "+", at)  # the + of an offset arrives as a space unless it is encoded
         moment = msgspec.convert(at, Annotated[datetime, Meta(tz=True)])
         account = (await system.state_at(Wallet, id, time_us=(moment - _EPOCH) // timedelta(microseconds=1))).state
     else:
@@ -155,7 +158,12 @@ async def audit(request: web.Request) -> web.Response:
 
 async def body(request: web.Request, kind: type[T]) -> T:
     """Raises ``msgspec.ValidationError``, which says what is wrong with which member."""
-    return msgspec.json.decode(await request.read(), type=kind)
+    data = await request.read()
+    try:
+        text = data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
+    except UnicodeDecodeError:
+        raise msgspec.DecodeError("the body is not UTF-8") from None
+    return msgspec.json.decode(text, type=kind)
 
 
 def answer(value: Any, *, status: int = 200) -> web.Response:
