@@ -28,6 +28,7 @@ from actorkit.ids import NodeId, PersistenceId
 from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus, Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
+from actorkit.operations.draining import drained
 from actorkit.operations.port import OperationsPort
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
@@ -516,7 +517,8 @@ def run(main: Coroutine[Any, Any, R]) -> R:
     """``asyncio.run`` as a server process wants it: it ends in order at SIGTERM and Ctrl-C, without a traceback.
 
     ``main`` is cancelled then, so that an ``async with ActorSystem(...)`` in it is left: its shards go to other nodes,
-    and the process ends with 128 and the signal's number. A second signal ends it at once.
+    and the process ends with 128 and the signal's number, or with 0 after ``actorkit drain``. A second signal ends it
+    at once.
 
     It runs on uvloop where the platform has it, and with fewer collections. A busy system makes many short-lived
     objects; Python's defaults look for garbage among them every 700 allocations, which takes a sixth of the time. What
@@ -555,5 +557,5 @@ async def _until_signal(main: Coroutine[Any, Any, R]) -> R:
         return await task
     except asyncio.CancelledError:
         if received:
-            raise SystemExit(128 + received[0]) from None
+            raise SystemExit(0 if drained.is_set() else 128 + received[0]) from None
         raise

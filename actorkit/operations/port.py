@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
-import signal
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
@@ -22,6 +20,7 @@ from actorkit.cluster.member import Member
 from actorkit.errors import ActorkitError
 from actorkit.journal.protocols import Store
 from actorkit.operations.access import is_foreign_page, is_local, is_token, operator_token
+from actorkit.operations.draining import end_process
 from actorkit.operations.members import members_of, shards_of
 from actorkit.operations.metrics import Measured, NodeMetrics
 from actorkit.persistence.declaration import EntityType
@@ -60,12 +59,13 @@ class OperationsPort:
     """The port of one node, from ``open`` to ``close``."""
 
     def __init__(self, node: Operated) -> None:
-        """The node's store is open."""
+        """Called by the task that starts the node, once its store is open."""
         self.node_is_started = False
         """False while the port is to answer that the node is starting."""
         self._node = node
         self._token = operator_token(node.store.secret)
         self._draining: asyncio.Task[None] | None = None
+        self._owner = asyncio.current_task()
         self._registry = CollectorRegistry()
         self._registry.register(NodeMetrics(node))
         app = web.Application(middlewares=[self._check])
@@ -170,16 +170,10 @@ class OperationsPort:
         return _json({"events": [entry async for entry in entries]})
 
     async def _drain(self, _: web.Request) -> web.Response:
-        """The same as SIGTERM: whatever framework the program has knows what to do then."""
+        """Hands over the shards and ends the process."""
         if self._draining is None:
-            self._draining = asyncio.create_task(self._end())
+            self._draining = asyncio.create_task(end_process(self._node.leave, self._owner))
         return _json({"status": "leaving"})
-
-    async def _end(self) -> None:
-        if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-            # The process will just end.
-            await self._node.leave()
-        os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _bracketed(host: str) -> str:

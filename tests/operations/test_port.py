@@ -131,14 +131,23 @@ from actorkit import ActorSystem, run
 async def main() -> None:
     async with ActorSystem("sqlite:///trees.db", operations="127.0.0.1:0") as system:
         print(system.clustering.cluster.myself.labels["operations"], system.store.secret.hex(), flush=True)
-        await asyncio.sleep(60)
+        try:
+            await asyncio.sleep(60)
+        finally:
+            print("cleaned up")
 
-{runs}(main())
+async def started_elsewhere() -> None:
+    system = ActorSystem("sqlite:///trees.db", operations="127.0.0.1:0")
+    await asyncio.create_task(system.start())
+    print(system.clustering.cluster.myself.labels["operations"], system.store.secret.hex(), flush=True)
+    await asyncio.sleep(60)
+
+{runs}
 """
 
 
-@pytest.mark.parametrize("runs", ["run", "asyncio.run"])
-async def test_draining_ends_the_process_as_sigterm_does(tmp_path: Path, runs: str) -> None:
+@pytest.mark.parametrize("runs", ["run(main())", "asyncio.run(main())", "asyncio.run(started_elsewhere())"])
+async def test_draining_ends_the_process_with_status_0(tmp_path: Path, runs: str) -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", SERVER.format(runs=runs), cwd=tmp_path, stdout=asyncio.subprocess.PIPE
     )
@@ -151,7 +160,8 @@ async def test_draining_ends_the_process_as_sigterm_does(tmp_path: Path, runs: s
             session.post(f"http://{address}/cluster/drain", headers=token) as it,
         ):
             assert await it.json() == {"status": "leaving"}
-        assert await process.wait() in (143, -15)
+        out, _ = await process.communicate()
+    assert (process.returncode, out) == (0, b"cleaned up\n" if "main" in runs else b"")
 
 
 @pytest.mark.parametrize(
