@@ -11,13 +11,14 @@ from weakref import WeakSet
 
 import msgspec
 
-from actorkit._compat.patching import extend
+from actorkit._compat.patching import Constant, extend
 from actorkit._compat.warning import deprecated
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.remoting.tls import TlsContexts
 
 ROLES_LABEL: Final = "roles"
+_ONLY_LIVING: Final = "a member that is gone is simply missing from ActorSystem.members"
 
 
 class ClusterNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,9 +49,40 @@ class Reachability(IntEnum):
     UNREACHABLE = 2
 
 
+class FinalStatus(IntEnum):
+    """The former last values of ``Status``. Only the members in ``MemberLeft`` and ``MemberDown`` have them."""
+
+    LEFT = 3
+    DOWN = 4
+
+    @property
+    def gone(self) -> bool:
+        return True
+
+
+@extend(Status)
+class DeprecatedStatus:
+    """Members that are added to ``Status``."""
+
+    LEFT = Constant("Status.LEFT", FinalStatus.LEFT, _ONLY_LIVING)
+    DOWN = Constant("Status.DOWN", FinalStatus.DOWN, _ONLY_LIVING)
+
+    @property
+    def gone(self) -> bool:
+        """Deprecated: always false."""
+        deprecated("Status.gone", _ONLY_LIVING)
+        return False
+
+
 @extend(Member)
 class DeprecatedMember:
     """Members that are added to ``Member``."""
+
+    @property
+    def gone(self: Any) -> bool:
+        """Deprecated: check whether ``ActorSystem.members`` still has the member."""
+        deprecated("Member.gone", _ONLY_LIVING)
+        return isinstance(self.status, FinalStatus)
 
     @property
     def roles(self: Any) -> tuple[str, ...]:
@@ -154,8 +186,12 @@ _EVENTS: Final[dict[MemberChange, type[_MemberEvent]]] = {
     MemberChange.UNREACHABLE: MemberUnreachable,
     MemberChange.REACHABLE: MemberReachable,
     MemberChange.LEAVING: MemberLeaving,
-    MemberChange.GONE: MemberDown,
 }
+
+
+def _gone(member: Member, *, has_left: bool) -> ClusterEvent:
+    member = msgspec.structs.replace(member, status=FinalStatus.LEFT if has_left else FinalStatus.DOWN)
+    return MemberLeft(member) if has_left else MemberDown(member)
 
 
 class EventStream(AsyncIterator[ClusterEvent]):
@@ -211,13 +247,14 @@ class EventStreams:
     def end(self) -> None:
         """End all streams, after the node has stopped."""
         for stream in self._streams:
-            stream.put(MemberLeft(self._cluster.myself))
+            stream.put(_gone(self._cluster.myself, has_left=True))
             stream.end()
         self._streams.clear()
 
     def _changed(self) -> None:
         before, self._seen = self._seen, self._cluster.members
         for change, member in changes(before, self._seen):
-            has_left = change is MemberChange.GONE and member.status is Status.LEAVING
+            has_left = member.status is Status.LEAVING
+            event = _gone(member, has_left=has_left) if change is MemberChange.GONE else _EVENTS[change](member)
             for stream in self._streams:
-                stream.put(MemberLeft(member) if has_left else _EVENTS[change](member))
+                stream.put(event)

@@ -8,9 +8,12 @@ from typing import Any, Final
 from actorkit._compat import actors, context, errors, system
 from actorkit._compat.declarations import INSTEAD_OF_WAITING
 from actorkit._compat.names import Gone, Old, OldModules, add_old_names
-from actorkit._compat.patching import ignoring
+from actorkit._compat.patching import Removed, ignoring
+from actorkit.actor import ActorRef, ActorRuntime, Timers
+from actorkit.cluster import Cluster, Member
 from actorkit.journal import urls
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.protocols import ShardStatus
 from actorkit.journal.sqlite import SqliteJournal
 
 __all__ = ["OLD_MODULES", "OLD_NAMES", "actors", "context", "errors", "system"]
@@ -28,6 +31,7 @@ def _gone(names: str, advice: str) -> _Names:
 
 _MEMBERSHIP: Final = "the journal decides membership; use ActorSystem.members and ActorSystem.follow_members()"
 _TURNS: Final = "actors have no turns; use self.context, and actorkit.logs.add_context for log fields"
+_JOURNAL: Final = "nodes hold membership leases instead, and actorkit.projection keeps its own cursors"
 _STORE: Final = "implement actorkit.journal.protocols.Store, and test it with actorkit.testing.journal_spec"
 
 _CLUSTER_NODE: Final = _kept(
@@ -91,11 +95,25 @@ OLD_MODULES: Final[dict[str, _Names | Gone]] = {
 }
 """Modules that no longer exist."""
 
+_REMOVED_MEMBERS: Final[list[tuple[type[Any], str, str]]] = [
+    (ActorRef, "cell", "use the reference's tell(), send() and ask()"),
+    (ActorRuntime, "forget variables", "use spawn() and stop()"),
+    (Timers, "is_stale take", "use is_active()"),
+    (Cluster, "downed event_counts events join majority peer_connected peer_lost sent unsent", _MEMBERSHIP),
+    (Member, "accusers gone_s store version", "use Member.status and Member.reachable"),
+    (ShardStatus, "remaining_s", "a shard stays with its owner for as long as that is in ActorSystem.members"),
+    (MemoryJournal, "claim identity load_cursor renew save_cursor", _JOURNAL),
+    (SqliteJournal, "claim identity load_cursor renew save_cursor", _JOURNAL),
+]
+
 
 def _install() -> None:
     for module, names in OLD_NAMES.items():
         add_old_names(import_module(module), names)
     OldModules(OLD_MODULES).install()
+    for cls, members, advice in _REMOVED_MEMBERS:
+        for member in members.split():
+            setattr(cls, member, Removed(f"{cls.__name__}.{member}", advice))
     takers_of_a_clock: list[tuple[Any, str]] = [
         (MemoryJournal, "__init__"),
         (SqliteJournal, "__init__"),

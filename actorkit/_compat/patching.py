@@ -9,7 +9,7 @@ from typing import Any, NoReturn, TypeVar
 
 from actorkit._compat.warning import deprecated, removed
 
-__all__ = ["Removed", "extend", "ignoring", "with_keywords"]
+__all__ = ["Constant", "Removed", "extend", "ignoring", "with_keywords"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -20,11 +20,26 @@ def extend(target: type[Any]) -> Callable[[type[T]], type[T]]:
 
     def copy(source: type[T]) -> type[T]:
         for name, member in vars(source).items():
-            if inspect.isfunction(member) or isinstance(member, property | classmethod | staticmethod | Removed):
+            if inspect.isfunction(member) or isinstance(
+                member, property | classmethod | staticmethod | Constant | Removed
+            ):
                 setattr(target, name, member)
         return source
 
     return copy
+
+
+class Constant:
+    """A deprecated class attribute. Reading it warns."""
+
+    def __init__(self, what: str, value: object, advice: str) -> None:
+        self._what = what
+        self._value = value
+        self._advice = advice
+
+    def __get__(self, instance: object, owner: type[Any]) -> Any:
+        deprecated(self._what, self._advice)
+        return self._value
 
 
 class Removed:

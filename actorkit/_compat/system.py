@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import wraps
 from typing import Any, Final
@@ -100,10 +100,11 @@ class DeprecatedSystem:
             legacy.streams.end()
         legacy.streams, legacy.running = None, False
 
-    def own_all_shards(self: Any) -> Any:
+    def own_all_shards(self: Any) -> Awaitable[None]:
         """Deprecated: use ``served``."""
         deprecated("ActorSystem.own_all_shards()", "use ActorSystem.served()")
-        return self.served()
+        served: Awaitable[None] = self.served()
+        return served
 
     def cluster_events(self: Any) -> AsyncIterator[ClusterEvent]:
         """Deprecated: use ``follow_members``. Without ``cluster=`` or ``listen=`` the stream ends at once."""
@@ -125,7 +126,7 @@ class DeprecatedSystem:
             raise ConfigurationError(f"{cls.__qualname__} is no singleton: pass it as ActorSystem(singletons=[...])")
         return self.get(cls, SINGLETON_ID)
 
-    def ask(self: Any, message: Message) -> Any:
+    def ask(self: Any, message: Message) -> Awaitable[Any]:
         """Deprecated: call the handler on a reference."""
         deprecated("ActorSystem.ask()", "use getattr(system.get(cls, id), handler)(*arguments)")
         self._check_started()

@@ -151,7 +151,10 @@ def _by_address(command: click.Command, former: Callable[..., Awaitable[None]], 
     if not takes_a_name:
         command.params.append(click.Argument(["node"], required=False, metavar=""))
     file = click.Path(dir_okay=False, path_type=Path)
-    command.params.append(click.Option(["--token-file"], envvar="ACTORKIT_TOKEN_FILE", type=file, hidden=True))
+    help = "Deprecated: a file with the bearer token for a node's HTTP address."
+    command.params.append(
+        click.Option(["--token-file"], envvar="ACTORKIT_TOKEN_FILE", type=file, hidden=True, help=help)
+    )
 
     def dispatch(node: str | None, token_file: Path | None, **options: Any) -> None:
         context = click.get_current_context()

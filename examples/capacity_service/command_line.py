@@ -126,9 +126,14 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     help="How long released reservations are remembered, at least.",
 )
 @option("--keys-max", type=click.IntRange(1), default=100_000, help="Idempotency keys that a pool remembers, at most.")
-@option("--seeds", type=click.UNPROCESSED, hidden=True)
-@option("--secret-file", hidden=True)
-@option("--operator-tokens", type=click.Path(dir_okay=False, path_type=Path), hidden=True)
+@option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
+@option("--secret-file", hidden=True, help="Deprecated and ignored.")
+@option(
+    "--operator-tokens",
+    type=click.Path(dir_okay=False, path_type=Path),
+    hidden=True,
+    help="Deprecated: a file with the bearer tokens for POST /cluster/drain.",
+)
 def node(seeds: object, secret_file: str | None, **options: Any) -> None:
     """Runs one node until SIGTERM or SIGINT.
 

@@ -1,0 +1,310 @@
+"""Lists the public surface of the actorkit that is importable, as a map from a path to its description.
+
+This file also runs as a script against an unpacked release, so it imports nothing from ``tests``.
+"""
+
+from __future__ import annotations
+
+import enum
+import importlib
+import inspect
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.request
+import warnings
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import click
+import msgspec
+from prometheus_client.parser import text_string_to_metric_families
+
+PUBLIC_MODULES = (
+    "actorkit",
+    "actorkit.actor",
+    "actorkit.clock",
+    "actorkit.cluster",
+    "actorkit.errors",
+    "actorkit.journal.memory",
+    "actorkit.journal.postgres",
+    "actorkit.journal.protocols",
+    "actorkit.journal.settings",
+    "actorkit.journal.sqlite",
+    "actorkit.log_writer",
+    "actorkit.logs",
+    "actorkit.operations",
+    "actorkit.problems",
+    "actorkit.projection",
+    "actorkit.readmodel",
+    "actorkit.remoting",
+    "actorkit.testing",
+    "actorkit.testing.checkers",
+    "actorkit.testing.journal_crash_spec",
+    "actorkit.testing.journal_spec",
+    "actorkit.testing.simulation",
+    "actorkit.wire",
+)
+"""The names in ``__all__`` of these modules are public. docs/upgrading.md has the same list."""
+
+_DUNDERS = ("__call__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__", "__len__", "__getitem__")
+_START_S = 120.0
+_opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def imports_in(text):
+    """Yield module and name of each ``from actorkit... import`` in a program or a page."""
+    text = re.sub(r"#.*", "", text)
+    for module, names in re.findall(r"^\s*from (actorkit[\w.]*) import (\([^)]*\)|.*)", text, re.MULTILINE):
+        for name in re.findall(r"\w+", re.sub(r"\bas \w+", "", names)):
+            yield module, name
+
+
+def public_names(project):
+    """Return the public modules' exports, and whatever else the project's docs and examples import."""
+    found = set()
+    for module in PUBLIC_MODULES:
+        with suppress(ImportError):
+            found |= {(module, name) for name in getattr(importlib.import_module(module), "__all__", ())}
+    for file in (project / "README.md", *project.glob("docs/*.md"), *project.glob("examples/**/*.py")):
+        found |= set(imports_in(file.read_text(encoding="utf-8")))
+    return found
+
+
+def names(wanted):
+    for module, name in wanted:
+        with suppress(ImportError):
+            parent = importlib.import_module(module)
+            value = getattr(parent, name) if hasattr(parent, name) else importlib.import_module(f"{module}.{name}")
+            yield from describe(f"name {module}:{name}", value)
+
+
+def describe(path, value):
+    """Yield the entries of one object, and of its members if it is a class."""
+    if not inspect.isclass(value):
+        yield path, _function(value) if inspect.isroutine(value) else {"kind": "value"}
+        return
+    entry = {"kind": "class"}
+    if not issubclass(value, enum.Enum):
+        own = inspect.isfunction(value.__init__) and _is_ours(value.__init__)  # else __new__ would hide it
+        entry["parameters"] = (_parameters(value.__init__) or [])[1:] if own else _parameters(value)
+    if issubclass(value, BaseException):
+        entry["bases"] = [base.__name__ for base in value.__mro__[1:]]
+    yield path, entry
+    yield from _members(path, value)
+
+
+def _members(path, value):
+    for cls in reversed([each for each in value.__mro__ if _is_ours(each)]):
+        assigned = []
+        if inspect.isfunction(vars(cls).get("__init__")):
+            with suppress(OSError):
+                assigned = re.findall(r"^\s+self\.(\w+)\s*[:=]", inspect.getsource(cls.__init__), re.MULTILINE)
+        for name in (*assigned, *inspect.get_annotations(cls), *vars(cls)):
+            member = vars(cls).get(name)
+            if isinstance(member, classmethod | staticmethod):
+                member = member.__func__
+            is_public = not name.startswith(("_", "test_")) or name in (*_DUNDERS, "__init_subclass__")
+            # A Removed member only raises an error.
+            if is_public and type(member).__name__ != "Removed":
+                yield f"{path}.{name}", _function(member) if inspect.isfunction(member) else {"kind": "value"}
+
+
+def _is_ours(value):
+    return str(getattr(value, "__module__", "")).startswith("actorkit")
+
+
+def _function(function):
+    returns = str(getattr(function, "__annotations__", {}).get("return"))
+    is_awaited = inspect.iscoroutinefunction(function) or returns.startswith(("Coroutine[", "Awaitable["))
+    return {"kind": "async function" if is_awaited else "function", "parameters": _parameters(function)}
+
+
+def _parameters(function):
+    """Return the name and kind of each parameter, and whether it is required."""
+    try:
+        signature = inspect.signature(function)
+    except (TypeError, ValueError, NameError):
+        return None
+    return [
+        [each.name, each.kind.name.lower(), "required" if each.default is each.empty else "optional"]
+        for each in signature.parameters.values()
+    ]
+
+
+def unnamed_classes():
+    """Yield the members of objects that programs use without importing their class."""
+    context = importlib.import_module("actorkit").PersistentActor.context.fget
+    yield from _members("object context", getattr(sys.modules[context.__module__], context.__annotations__["return"]))
+    commands = importlib.import_module("actorkit.persistence.commands")
+    yield from _members("object method", getattr(commands, "Method", None) or commands.Call)
+
+
+def commands(path, command):
+    """Yield the entries of a click command, its options and its subcommands."""
+    options = [each for each in command.params if isinstance(each, click.Option)]
+    arguments = [[each.required, each.nargs] for each in command.params if isinstance(each, click.Argument)]
+    required = [each.opts[0] for each in options if each.required]
+    yield f"cli {path}", {"kind": "command", "required": required, "arguments": arguments}
+    for each in options:
+        for flag in (*each.opts, *each.secondary_opts):
+            yield f"cli {path} {flag}", {"kind": "flag" if each.is_flag else "option"}
+            if each.envvar:
+                yield f"cli {path} {flag} ${each.envvar}", {"kind": "variable"}
+    for name, below in getattr(command, "commands", {}).items():
+        yield from commands(f"{path} {name}", below)
+
+
+def command_lines():
+    # The first release had both in other modules.
+    for path, attribute, modules in (
+        ("actorkit", "main", ("actorkit.cli.main", "actorkit.cli")),
+        ("capacity_service", "cli", ("examples.capacity_service.command_line", "examples.capacity_service.__main__")),
+    ):
+        for module in modules:
+            with suppress(ModuleNotFoundError):
+                yield from commands(path, getattr(importlib.import_module(module), attribute))
+                break
+
+
+def settings(path, value):
+    """Yield the leaves of a tree of settings."""
+    for name in value.__struct_fields__:
+        if isinstance(part := getattr(value, name), msgspec.Struct):
+            yield from settings(f"{path}.{name}", part)
+        else:
+            yield f"setting {path}.{name}", {"kind": "setting"}
+
+
+def pytest_plugin():
+    class Parser:
+        def __init__(self):
+            self.flags = []
+
+        def getgroup(self, *_):
+            return self
+
+        def addoption(self, flag, **_):
+            self.flags.append(flag)
+
+    plugin, parser = importlib.import_module("pytest_actorkit"), Parser()
+    plugin.pytest_addoption(parser)
+    fixtures = re.findall(r"@pytest\.fixture.*\n(?:async )?def (\w+)", inspect.getsource(plugin))
+    return [(f"pytest {name}", {"kind": "pytest"}) for name in (*parser.flags, *fixtures)]
+
+
+def environment(project):
+    for file in (project / "actorkit").rglob("*.py"):
+        for name in re.findall(r'"(ACTORKIT_\w+)"', file.read_text(encoding="utf-8")):
+            yield f"environment {name}", {"kind": "variable"}
+
+
+def paths_in(project):
+    """Return the texts in the source that may be HTTP paths. A running node then shows which ones are."""
+    files = (*project.glob("actorkit/**/*.py"), *project.glob("examples/capacity_service/*.py"))
+    texts = (path for file in files for path in re.findall(r'"(/[a-z][^"\s?]*)"', file.read_text(encoding="utf-8")))
+    return {re.sub(r"{[^}]*}", "{}", path) for path in texts if re.fullmatch(r"[\w/.{}:+-]+", path)}
+
+
+def _request(method, url, token):
+    request = urllib.request.Request(url, method=method, headers={"Authorization": f"Bearer {token}"})
+    try:
+        with _opener.open(request, timeout=_START_S) as response:
+            return response.status, response.headers, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.headers, ""
+
+
+@contextmanager
+def running_service(project, flags):
+    """Run a node of the capacity service, and yield the URLs of its ports."""
+    with tempfile.TemporaryDirectory() as directory, socket.socket() as free:
+        Path(directory, "tokens").write_text("operator\n")
+        command = [sys.executable, "-m", "examples.capacity_service", "node", "--shards", "2"]
+        command += ["--http", "127.0.0.1:0", "--remoting", "127.0.0.1:0"]
+        urls = {}
+        if "--operator-tokens" in flags:
+            command += ["--operator-tokens", "tokens"]
+        if "--operations" in flags:
+            # Bound but not listening, this socket keeps other programs from getting the port meanwhile.
+            free.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            free.bind(("127.0.0.1", 0))
+            address = f"127.0.0.1:{free.getsockname()[1]}"
+            command += ["--operations", address]
+            urls["operations"] = f"http://{address}"
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
+        log = Path(directory, "log")
+        with (
+            log.open("w") as errors,
+            subprocess.Popen(
+                command,
+                cwd=directory,
+                env={**variables, "PYTHONPATH": str(project)},
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+            ) as node,
+        ):
+            try:
+                announced = re.search(r"http://\S+", node.stdout.readline())
+                assert announced, f"The capacity service did not start:\n{log.read_text()}"
+                urls["service"] = announced[0]
+                until_s = time.monotonic() + _START_S
+                while _request("GET", f"{urls['service']}/health/ready", "")[0] != 200:
+                    assert time.monotonic() < until_s, f"The capacity service is not ready:\n{log.read_text()}"
+                    time.sleep(0.05)
+                token = ""
+                if "operations" in urls:
+                    printer = [sys.executable, "-c", "from actorkit.cli.main import main; main()", "journal", "token"]
+                    token = subprocess.check_output(
+                        [*printer, "--journal", "sqlite:///capacity.db"],
+                        cwd=directory,
+                        env={**variables, "PYTHONPATH": str(project)},
+                        text=True,
+                    ).strip()
+                yield urls, token
+            finally:
+                node.terminate()
+
+
+def http(project, flags, paths):
+    """Yield the routes and metrics of a running node. The 405 response to OPTIONS lists a route's methods."""
+    with running_service(project, flags) as (urls, token):
+        for port, url in urls.items():
+            for path in sorted(paths):
+                status, headers, _ = _request("OPTIONS", url + path.replace("{}", "x"), token)
+                for method in re.findall(r"\w+", headers["Allow"]) if status == 405 else ():
+                    yield f"route {port} {method} {path}", {"kind": "route"}
+            for family in text_string_to_metric_families(_request("GET", f"{url}/metrics", token)[2]):
+                for sample in family.samples if family.name.startswith(("actorkit", "http")) else ():
+                    if sample.name.endswith("_created"):
+                        continue
+                    yield f"metric {port} {sample.name}", {"kind": family.type}
+                    for label, value in sample.labels.items():
+                        # The label values of HTTP metrics depend on the requests.
+                        shown = f"{label}={value}" if family.name.startswith("actorkit") else label
+                        yield f"metric {port} {sample.name} {shown}", {"kind": "label"}
+
+
+def surface(project, wanted=None, paths=None):
+    """Return the surface. ``wanted`` names and ``paths`` default to those that ``project`` makes public."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)
+        entries = dict(names(sorted(public_names(project) if wanted is None else wanted)))
+    entries.update([*unnamed_classes(), *command_lines(), *pytest_plugin(), *environment(project)])
+    entries.update(settings("SystemSettings", importlib.import_module("actorkit").SystemSettings()))
+    flags = {path.split()[-1] for path in entries if path.startswith("cli capacity_service node ")}
+    entries.update(http(project, flags, paths_in(project) if paths is None else paths))
+    return dict(sorted(entries.items()))
+
+
+if __name__ == "__main__":
+    lines = (f"{json.dumps(path)}: {json.dumps(entry)}" for path, entry in surface(Path.cwd()).items())
+    print("{\n" + ",\n".join(lines) + "\n}")

@@ -1,0 +1,139 @@
+"""Fails when a public name, parameter, flag, route, metric or setting of a release has disappeared.
+
+    python -m tests.compatibility.surface                    # check the working tree against all releases
+    python -m tests.compatibility.surface --record COMMIT    # add a release to surfaces/
+
+``inventory`` lists a surface, and ``retired`` lists the parts of a release that could not be kept.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compatibility import inventory
+from tests.compatibility.history import unpack_release
+from tests.compatibility.retired import RETIRED
+
+PROJECT = Path(__file__).parents[2]
+SURFACES = Path(__file__).parent / "surfaces"
+_POSITIONAL = ("positional_only", "positional_or_keyword")
+
+
+def call_breaks(old, new):
+    """Yield the reasons why a call that fitted the old parameters may not fit the new ones."""
+    by_name = {name: (name, kind, need) for name, kind, need in new if not kind.startswith("var_")}
+    kinds = {kind for _, kind, _ in new}
+    places = [each for each in by_name.values() if each[1] in _POSITIONAL]
+    matched = set()
+    for place, (name, kind, need) in enumerate(old):
+        if kind.startswith("var_"):
+            if kind not in kinds:
+                yield f"the parameter *{name} is gone"
+            continue
+        by_place = kind == "positional_only" or name in ("self", "cls")
+        now = (places[place] if place < len(places) else None) if by_place else by_name.get(name)
+        if now is None:
+            if not (by_place and "var_positional" in kinds):
+                yield f"the parameter {name} is gone"
+            continue
+        matched.add(now[0])
+        if kind in _POSITIONAL and (now not in places or places.index(now) != place):
+            yield f"the parameter {name} has moved"
+        if not by_place and now[1] == "positional_only":
+            yield f"the parameter {name} is no longer a keyword"
+        if (need, now[2]) == ("optional", "required"):
+            yield f"the parameter {name} is now required"
+    for name, _, need in by_name.values():
+        if name not in matched and need == "required":
+            yield f"the new parameter {name} is required"
+
+
+def entry_breaks(old, new):
+    """Yield the incompatible changes of one entry."""
+    if old["kind"] != new["kind"]:
+        yield f"has changed from {old['kind']} to {new['kind']}"
+    elif old["kind"] == "command":
+        yield from (f"{flag} is now required" for flag in new["required"] if flag not in old["required"])
+        (least, most), (least_now, most_now) = _counts(old["arguments"]), _counts(new["arguments"])
+        if least_now > least or most_now < most:
+            yield f"took {least} to {most} arguments and takes {least_now} to {most_now}"
+    elif old.get("parameters") is not None and new.get("parameters") is not None:
+        yield from call_breaks(old["parameters"], new["parameters"])
+    yield from (f"is no longer a {base}" for base in old.get("bases", ()) if base not in new.get("bases", ()))
+
+
+def _counts(arguments):
+    return sum(required for required, _ in arguments), sum(n if n > 0 else float("inf") for _, n in arguments)
+
+
+def breaks(old, new):
+    """Return one line for each break. The members of a missing class and the flags of a missing command are implied."""
+    lines = []
+    for path, entry in old.items():
+        parent = re.sub(r"\.\w+$" if path.startswith("name ") else r" \S+$", "", path)
+        if path in new:
+            lines += [f"{path}: {what}" for what in entry_breaks(entry, new[path])]
+        elif parent == path or parent not in old or parent in new:
+            lines.append(f"{path}: is gone")
+    return lines
+
+
+def problems(old, new, retired):
+    """Return the breaks that ``retired`` does not list, and its patterns that match no break."""
+    found = breaks(old, new)
+    unlisted = [line for line in found if not any(re.fullmatch(pattern, line) for pattern in retired)]
+    stale = [pattern for pattern in retired if not any(re.fullmatch(pattern, line) for line in found)]
+    return unlisted + [f"retired.py lists {pattern!r}, which is not broken: remove the line" for pattern in stale]
+
+
+def releases():
+    return {file.stem: json.loads(file.read_text()) for file in sorted(SURFACES.glob("*.json"))}
+
+
+def working_tree(recorded):
+    """Return the working tree's surface, for the names and paths that the recorded releases have."""
+    entries = [path for surface in recorded.values() for path in surface]
+    wanted = {found.groups() for path in entries if (found := re.fullmatch(r"name ([\w.]+):(\w+)", path))}
+    return inventory.surface(PROJECT, wanted, {path.split()[-1] for path in entries if path.startswith("route ")})
+
+
+def check(recorded, current):
+    """Print the result for each release, and return the exit status."""
+    status = 0
+    for release, surface in recorded.items():
+        found = problems(surface, current, RETIRED.get(release, {}))
+        for line in found:
+            print(f"{release}: {line}")
+        print(f"{release}: {len(found)} breaks in {len(surface)} entries")
+        status |= bool(found)
+    if status:
+        print("Keep released names working, and deprecate them in actorkit/_compat.")
+    return status
+
+
+def record(commit):
+    with tempfile.TemporaryDirectory() as directory:
+        release = unpack_release(commit, Path(directory))
+        command = [sys.executable, "-P", inventory.__file__]
+        text = subprocess.check_output(command, cwd=release, env={**os.environ, "PYTHONPATH": str(release)}, text=True)
+    (SURFACES / f"{commit}.json").write_text(text)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--record", metavar="COMMIT")
+    if commit := parser.parse_args().record:
+        return record(commit)
+    recorded = releases()
+    return check(recorded, working_tree(recorded))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
