@@ -26,6 +26,7 @@ from actorkit.errors import (
     Overloaded,
     Rejected,
     RunCancelled,
+    RunTerminated,
     StepFailed,
     Unavailable,
 )
@@ -65,6 +66,7 @@ __all__ = [
     "Run",
     "RunCancelled",
     "RunReference",
+    "RunTerminated",
     "State",
     "StepFailed",
     "SystemSettings",

@@ -7,6 +7,7 @@
     │   ├── Rejected                     the actor refused it: a business error, raised by its author
     │   │   ├── IdempotencyKeyReused     the key was used before, with other arguments
     │   │   ├── RunCancelled             a workflow was cancelled, or has run out of time; what it had done is undone
+    │   │   │   └── RunTerminated        a workflow was ended by force; nothing is undone
     │   │   └── StepFailed               a step of a workflow has failed as often as it may
     │   ├── Overloaded                   a bounded queue was full: not executed, retry later
     │   ├── Unavailable                  surely not executed
@@ -81,6 +82,7 @@ __all__ = [
     "RecoveryFailed",
     "Rejected",
     "RunCancelled",
+    "RunTerminated",
     "SimulationError",
     "SimulationEscape",
     "SimulationStuck",
@@ -182,6 +184,10 @@ class IdempotencyKeyReused(Rejected, code="actorkit.idempotency-key-reused", rem
 
 class RunCancelled(Rejected, code="actorkit.run-cancelled"):
     """The run of a workflow was cancelled, or its own code gave it no more time. What it had done is undone."""
+
+
+class RunTerminated(RunCancelled, code="actorkit.run-terminated"):
+    """The run of a workflow was ended with ``terminate``. Its compensations have not run."""
 
 
 class StepFailed(Rejected, code="actorkit.step-failed"):

@@ -282,6 +282,7 @@ class ActorSystem:
                 check_lane=self.courier.check_lane,
                 fatal=self._fail,
                 counters=self.counters,
+                live_run=self.runner.live_run,
                 forms=forms,
             ),
             self.clustering.cluster,

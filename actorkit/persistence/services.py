@@ -88,6 +88,8 @@ class EntityServices:
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
     fatal: Callable[[JournalFailed], None]
     counters: Counters
+    live_run: Callable[[str], object] = lambda _: None
+    """The run of a workflow with this stream, if it is being executed here."""
     drivers: dict[int, int] = field(default_factory=dict[int, int])
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)

@@ -30,9 +30,9 @@ from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.execution import FunctionCall
 from actorkit.workflow.history import Phase
 from actorkit.workflow.steps import under_key
+from actorkit.workflow.work import FunctionCall
 
 __all__ = ["Acts", "Lives", "Part", "Story"]
 
@@ -182,7 +182,7 @@ class Lives:
         )
         await system.start()
         self._systems.append(system)
-        system.runner.services.begin_function = self._begin_function
+        system.runner.services.begin_function = self._act
         self._changed = asyncio.Event()
         if not self._has_begun:
             if story.before is not None:
@@ -220,9 +220,6 @@ class Lives:
             self._changed.set()
         stored = ", ".join(event.type for event in append.events) or "what is no event"
         await self._pass(f"{append.stream} had stored {stored}")
-
-    def _begin_function(self, name: str, call: FunctionCall) -> Coroutine[Any, Any, Any]:
-        return call.begin() if call.only_waits else self._act(name, call)
 
     async def _act(self, name: str, call: FunctionCall) -> Any:
         key = under_key.get()()

@@ -17,7 +17,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 from itertools import zip_longest
 from operator import attrgetter
 from types import CodeType, ModuleType
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import msgspec
 
@@ -31,10 +31,11 @@ from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.execution import Execution, Follower, Returned, Step, Unfit, Work
+from actorkit.workflow.execution import Execution, Returned, Unfit
 from actorkit.workflow.history import Began, RunHistory, Told
-from actorkit.workflow.outcomes import CANCELLED, StepOutcome, decode_outcomes
+from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
 from actorkit.workflow.run import Run, digest_of
+from actorkit.workflow.work import Step, Work
 
 __all__ = ["replay_as_asked", "replayed_everywhere"]
 
@@ -130,25 +131,21 @@ def _shown(place: _Place, other: _Place) -> str:
 # ----------------------------------------------------------------------------------------------------------- one replay
 
 
-class _Nobody(Follower):
-    """Knows of no other run: a replay begins nothing."""
-
-    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> NoReturn:
-        raise NotImplementedError
-
-
 class _Traced(Execution):
     """Knows what the body has asked for, and where."""
 
     def __init__(self, run: str, now_us: int) -> None:
-        super().__init__(run, now_us, _Nobody())
+        super().__init__(run, now_us)
         self._lines: dict[str, str] = {}
 
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
         step = super().begin_step(name, digest, work, reply)
         # Calls that are given to gather are begun by tasks of their own.
-        self._lines[step.key] = line_in_body(sys._getframe(1)) or line_where_it_waits(self._main)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+        self._lines[step.key] = line_in_body(sys._getframe(1)) or self._main_line()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
         return step
+
+    def _main_line(self) -> str:
+        return "" if self._main is None else line_where_it_waits(self._main)
 
     def place(self, after: str) -> _Place:
         """The body's present place: the steps that it asks for, and its end if it has ended."""
@@ -170,7 +167,7 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
     for began, outcomes in _histories(events):
         execution = _Traced(run, began.now_us)
         body = workflow.body(Run(execution, PersistenceId.parse(run).id, began.version, began.seed), began.arguments)
-        never_began = bool(outcomes) and (outcomes[0].name, outcomes[0].number) == (CANCELLED, 0)
+        never_began = bool(outcomes) and outcomes[0].is_cancel and not outcomes[0].number
         execution.run(body, cancelled=never_began)
         places.append(execution.place(""))
         for outcome in outcomes[never_began:]:
@@ -189,9 +186,12 @@ def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began
     """Yields each beginning with the outcomes that follow it: ``run.again`` makes a new one."""
     began: Began | None = None
     outcomes: list[StepOutcome] = []
+    data = b""
     for event in (_codec.decode(*event) for event in events):
         if isinstance(event, Told):
-            outcomes += decode_outcomes(event.outcomes)
+            data += event.outcomes
+            if event.count:
+                outcomes, data = outcomes + decode_outcomes(data), b""
         elif isinstance(event, Began):
             if began is not None:
                 yield began, outcomes

@@ -1,122 +1,57 @@
-"""Drive (a shell): one run that is under way here, from its journal or its start until it ends, waits or is lost.
+"""Drive (a shell): one run in this node's memory, from its start or its replay until it ends, waits or is lost.
 
-It tells the body what happens, begins the steps that it asks for, and has the history store both. Nothing mends a
-drive: when the history has something else than it expects, or does not answer, the body is dropped, and run again from
-the journal.
+The drive passes outcomes from the ``Dispatcher`` and from ``Signals`` to the execution, and has the ``Saver`` store
+them. Nothing repairs a drive. If the history differs from what the drive expects, or does not answer, the execution is
+dropped and replayed from the journal.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import nullcontext
-from dataclasses import dataclass
 from functools import partial
-from hashlib import blake2b
-from traceback import extract_tb
 from typing import Any, Final
 
+import msgspec
 import structlog
 
-from actorkit._util.clock import Clock
-from actorkit.errors import CallError, EventError, IdempotencyKeyReused, JournalError, Rejected, StepFailed
-from actorkit.ids import PersistenceId, Trace
-from actorkit.journal.protocols import Store
+from actorkit.errors import CallError, EventError, JournalError
+from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import check_size
-from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.body_loop import NEVER_US
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.ends import Ends
-from actorkit.workflow.execution import (
-    BodyRefused,
-    Ending,
-    Execution,
-    Failed,
-    FunctionCall,
-    Replaced,
-    Step,
-    Unfit,
-    Wait,
-)
-from actorkit.workflow.history import (
-    GIVEN_MAX_BYTES,
-    Advance,
-    Began,
-    CancelledBefore,
-    Late,
-    PendingSignal,
-    Phase,
-    RunHistory,
-    Situation,
-    Told,
-    chained,
-)
-from actorkit.workflow.outcomes import (
-    CANCELLED,
-    TIME,
-    StepOutcome,
-    decode_outcomes,
-    encode_outcomes,
-    refusal_as_stored,
-)
+from actorkit.workflow.defects import escaping_defect
+from actorkit.workflow.dispatching import Dispatcher
+from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, Replaced, Unfit
+from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, TOO_LONG, Activity, CancelledBefore, Late, Situation
+from actorkit.workflow.outcomes import CANCELLED, StepOutcome, checked_refusal
 from actorkit.workflow.parts import Tail
+from actorkit.workflow.reading import HistoryReader, replay
+from actorkit.workflow.records import Began, Phase
 from actorkit.workflow.run import Run
-from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.steps import publisher, under_key
+from actorkit.workflow.saving import Saver
+from actorkit.workflow.services import DriveServices
+from actorkit.workflow.signals import Signals, waiting_for
+from actorkit.workflow.texts import located_error_text, storable
 
-__all__ = ["AGAIN_S", "Drive", "DriveServices"]
+__all__ = ["AGAIN_S", "Drive"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
 AGAIN_S: Final = 0.1
 """The pause before a run is taken up again, or a failed read is repeated."""
-_UNSAVED_MAX: Final = 64
-"""Outcomes that are not stored although they could be: so many steps at most are asked for again after a crash."""
-_UNSTORED_MAX: Final = 128
-"""Outcomes that are not stored, on their way or not: beyond that no step begins."""
-_UNSAVED_MAX_BYTES: Final = 1 << 16
-_TOLD_AT_ONCE: Final = 200
-"""Outcomes that are told from the journal in one turn of the loop."""
-_PAGE_EVENTS: Final = 1_000
-_MANY_OUTCOMES: Final = 10_000
 _TIMER_MAX_S: Final = 60.0
 """The clock may be set meanwhile."""
-_TEXT_MAX_CHARS: Final = 1_000
-_SHOWN_TRIES: Final = 3
-"""A step that was tried so often is shown as such in the table of runs."""
-
+_CHILDREN_MAX: Final = 1_000
+"""A run that waits for more runs at once stays in memory."""
+_POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
+"""A waiting parent looks at its children this often, since a node of the previous release does not wake it."""
 _NEVER: Final = 1 << 62
-_OWN_CODE: Final = __file__.removesuffix("workflow/drive.py")
-
-_handlers: Final = entity_type_of(RunHistory).handlers
-_codec: Final = entity_type_of(RunHistory).codec
-
-
-@dataclass(slots=True, kw_only=True)
-class DriveServices:
-    """The services that all drives of a process share. The runner supplies them."""
-
-    loop: asyncio.AbstractEventLoop
-    region: Region
-    store: Store
-    ends: Ends
-    clock: Clock
-    settings: WorkflowSettings
-    functions: asyncio.Semaphore
-    begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
-    """Begins a function marked with ``@step``, of that name; a test may look on."""
-    begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
-    take_up_again: Callable[[str, float, int], None]
-    """Goes on with a run from its journal: its stream, the delay in seconds, and ``hears_after``."""
-    left: Callable[[str], None]
-    """Called with the stream of a run that is not under way here any more."""
 
 
 class Drive:
-    """One run under way."""
+    """One run in memory."""
 
     def __init__(
         self, services: DriveServices, pid: PersistenceId, shard: Shard, workflow: Workflow[Any, Any], tail: Tail
@@ -124,53 +59,31 @@ class Drive:
         self._services = services
         self._pid = pid
         self._stream = str(pid)
-        self.shard = shard
-        self._driver = shard.number, shard.tenure
         self._workflow = workflow
-        self._execution: Execution
-        self._began_at = 0
-        self._unsaved: list[StepOutcome] = []
-        self._unsaved_bytes = 0
-        self._heard: list[int] = []
-        """Signals that the body was told, and the history was not."""
-        self._known: set[int] = set()
-        """All signals that the body was told."""
-        self._sent = 0
-        self._chain = b""
-        """The digest of the ``_sent`` outcomes that were given to the history."""
-        self._stored = 0
-        """The number of outcomes that are stored."""
-        self._surely_new = 0
-        """Steps that are begun after so many outcomes have surely not begun before."""
-        self._hears_after = _NEVER
-        """The number of outcomes after which the body is told signals, whatever may have begun before."""
-        self._gated: deque[Step[Any]] = deque()
-        """Steps that rest on what is not stored yet."""
-        self._under_way = 0
-        """Steps that have begun."""
-        self._signals: list[PendingSignal] = []
-        self._has_signals = False
-        """True if the history may have signals that are not known here."""
-        self._asks = False
-        """The history was asked for them."""
-        self._saved_waits: tuple[tuple[str, bytes], ...] = ()
-        self._committed = False
-        """The history was told that there is no way back."""
-        self._commit_stored = False
-        self._leaving = False
-        """The last save of this drive is on its way."""
-        self.is_wanted = False
-        """True if the newest note that was stored during this drive says that the run is running."""
+        self.shard = shard
         self.tail = tail
         """The parts that it has published and not stored."""
-        self._said = 0
-        """The number of parts that the body has published and the history knows."""
-        self._timer: asyncio.TimerHandle | None = None
-        self._runs = False
-        """The body was told all that the journal has."""
+        self.is_wanted = False
+        """True if the newest note that was stored during this drive says that the run is running."""
+        self.is_live = False
+        """True from the end of the replay until the last save of this drive is sent."""
+        driver = shard.number, shard.tenure
+        self._saver = Saver(services.region, pid, driver, tail)
+        self._steps = Dispatcher(services, self._stream, driver, self._saver, tail)
+        self._steps.changed = self._go_on
+        self._signals = Signals()
+        self._execution: Execution | None = None
+        self._hears_after = _NEVER
+        """The number of outcomes after which the body is told signals, whatever may have begun before."""
+        self._extended_at = 0
+        self._suspects: set[object] = set()
+        """Places in the code that may be on the way out of a defect. No step begins until that is known."""
+        self._checked: set[object] = set()
+        self._is_checking = False
+        self._timer: tuple[int, asyncio.TimerHandle] | None = None
+        self._active_s = services.loop.time()
+        """The time of the newest outcome, or of the beginning of the drive."""
         self._closed = False
-        self._functions: set[asyncio.Task[None]] = set()
-        """Functions that run, as tasks."""
 
     # ---------------------------------------------------------------------------------------------------- begin and end
 
@@ -186,24 +99,24 @@ class Drive:
     def _begin(self, began: Began) -> None:
         if self._closed:
             return
+        self._saver.began_at = began.at
         try:
-            self._run(began, cancelled=False)
+            self._run(began.rules, began, False)
         except Unfit as unfit:
             self._hold(str(unfit))
             return
-        self._runs = True
+        self.is_live = True
         self._go_on()
-        if self._has_signals and not self._leaving:
-            self._ask_signals()
 
-    def close(self) -> None:
-        """Drops the run from memory; the outcomes of its open steps are for the next drive."""
+    def close(self, *, cancel: bool = True) -> None:
+        """Drops the run from memory. ``cancel``: its running step functions are cancelled."""
         if self._closed:
             return
-        self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._began_at:
+        self._closed, self.is_live = True, False
+        self._set_timer(None)
+        self._steps.close(cancel=cancel)
+        self._saver.close()
+        if self._execution is not None:
             self._execution.close()
         self.tail.changed()
         self._services.left(self._stream)
@@ -212,26 +125,23 @@ class Drive:
         """Goes on from the journal, if the run is still for this node; its shard may have gone, and come again."""
         if not self._closed:
             self.close()
-            for function in tuple(self._functions):
-                # It begins again, here or elsewhere, and is not to run twice at the same time.
-                if function is not asyncio.current_task():
-                    function.cancel()
             self._services.take_up_again(self._stream, AGAIN_S, hears_after)
 
-    @property
-    def _is_lost(self) -> bool:
-        """True if another node may have gone on with the run, or is about to."""
-        shard = self.shard
-        return not shard.epoch or shard.draining or shard.tenure != self._driver[1]
+    def _leave(self, *, goes_on: bool) -> None:
+        """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
+        if not self._closed:
+            self.close()
+            if goes_on or self._signals.are_stale or self.is_wanted:
+                self._services.take_up_again(self._stream, 0, _NEVER)
 
     async def _take_up(self) -> None:
         """Reads the journal, and tells the body all that it was told before."""
         try:
-            situation: Situation = await self._call_history("situation")
+            situation = await self._situation()
             if situation.is_over:
                 self._leave(goes_on=False)
                 return
-            await self._replay(situation)
+            reader = await self._replay(situation)
         except Unfit as unfit:
             self._hold(str(unfit))
         except (CallError, JournalError) as error:
@@ -240,449 +150,315 @@ class Drive:
         except EventError as error:
             _log.error("workflow.unreadable", run=self._stream, why=str(error))
             self.close()
+        else:
+            execution = self._execution
+            if execution is not None and not self._closed:
+                self._saver.compare_compensations(execution, reader.compensations)
+                asked = execution.asked()
+                self._suspects.update(step.suspect for step in asked if step.suspect is not None)
+                self._steps.resume(asked, execution.told, reader.attempts, reader.dropped)
+                self.is_live = True
+                self._go_on()
 
-    async def _replay(self, situation: Situation) -> None:
-        self._sent = self._stored = situation.told
-        self._chain = situation.chain
-        self.tail.first, self._said = situation.published, situation.said
-        told = self._read(situation)
-        began = await anext(told)
-        first = await anext(told, None)
-        assert isinstance(began, Began)
-        if first is None and self._hears_after < 0:
-            # It would decide before it can be told anything: so its body never runs.
-            cancel = next(signal for signal in situation.signals if not signal.name)
-            first = StepOutcome(CANCELLED, 0, b"", began.now_us)
-            self._add(first)
-            self._hear(cancel)
-        is_cancelled = isinstance(first, StepOutcome) and first.name == CANCELLED and not first.number
-        self._run(began, cancelled=is_cancelled)
-        execution = self._execution
-        if isinstance(first, StepOutcome) and not is_cancelled:
-            execution.tell(first)
-        async for outcome in told:
-            assert isinstance(outcome, StepOutcome)
-            if execution.ending is not None:
-                raise Unfit(f"the code has ended, and the journal has an outcome of {outcome.name}")
-            execution.tell(outcome)
-            if execution.told % _TOLD_AT_ONCE == 0:
-                await asyncio.sleep(0)
-        if self._closed:
-            return
-        self._runs = True
-        self._surely_new = execution.told + _UNSTORED_MAX + _UNSAVED_MAX
-        self._committed = self._commit_stored = situation.committed
-        self._saved_waits = situation.waits
-        self._signals = [signal for signal in situation.signals if signal.number not in self._known]
-        self._go_on()
-        if self._has_signals and not self._leaving:
-            self._ask_signals()
+    async def _replay(self, situation: Situation) -> HistoryReader:
+        self._saver.resume(situation)
+        self._signals.update(situation.signals)
+        self._extended_at = situation.extended_at
+        # With a negative number it would commit before it can be told anything: so its body never runs.
+        cancel = self._signals.cancel if not situation.told and self._hears_after < 0 else None
 
-    async def _read(self, situation: Situation) -> AsyncIterator[Began | StepOutcome]:
-        """The beginning of the history, and all outcomes since."""
-        after, data = situation.began_at - 1, b""
-        while after < situation.version:
-            page = await self._services.store.read_events(self._stream, after=after, limit=_PAGE_EVENTS)
-            after = page.sequences[-1]
-            for kind, payload in zip(page.kinds, page.payloads, strict=True):
-                event = _codec.decode(*kind, payload)
-                if isinstance(event, Began):
-                    yield event
-                elif isinstance(event, Told):
-                    data += event.outcomes
-                    if event.count:
-                        for outcome in decode_outcomes(data):
-                            yield outcome
-                        data = b""
+        def start(began: Began, never_began: bool) -> Execution:
+            if cancel is not None:
+                self._signals.consume(cancel)
+                self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel.number)
+            execution = self._run(situation.rules, began, never_began or cancel is not None)
+            if self._closed:
+                execution.close()
+            return execution
 
-    def _run(self, began: Began, *, cancelled: bool) -> None:
-        self._began_at = began.at
-        execution = self._execution = Execution(self._stream, began.now_us, self._services.ends)
+        reader = HistoryReader(self._services.store, self._stream, situation)
+        await replay(reader, start)
+        return reader
+
+    def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> Execution:
+        """Makes an execution, and runs it until it waits. Raises ``Unfit``."""
+        workflow = self._workflow
+        if began.version > workflow.version:
+            raise Unfit(
+                f"it has version {began.version}, and this node has version {workflow.version} of {workflow.name}: "
+                "it waits for a node with the newer code"
+            )
+        execution = Execution(self._stream, began.now_us, rules=rules)
         try:
-            body = self._workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
+            body = workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
         except TypeError as error:
             raise Unfit(f"its arguments do not fit the code: {error}") from error
-        execution.on_said = self._say
+        if not is_trial:
+            self._execution = execution
+            execution.on_said = partial(self._say, execution)
         execution.run(body, cancelled=cancelled)
+        return execution
 
-    def _say(self, part: bytes) -> None:
-        if self._execution.said > self._said:
+    def _say(self, execution: Execution, part: bytes) -> None:
+        if execution.said > self._saver.said:
             self.tail.say(part)
 
-    # ----------------------------------------------------------------------------------------------------- what is next
+    def _situation(self) -> asyncio.Future[Situation]:
+        region = self._services.region
+        return region.begin(Call(region, self._pid, HANDLERS["situation"], ()))
+
+    # --------------------------------------------------------------------------------------------- asked by the runner
 
     def signalled(self) -> None:
         """Notes that the history may have new signals."""
-        self._has_signals = True
-        if self._runs and not self._leaving:
+        self._signals.are_stale = True
+        if self.is_live:
             self._ask_signals()
 
-    def _ask_signals(self) -> None:
-        if self._asks or self._closed:
-            return
-        self._asks, self._has_signals = True, False
-        self._call_history("situation").add_done_callback(self._asked)
-
-    def _asked(self, asked: asyncio.Future[Situation]) -> None:
-        self._asks = False
-        error = None if asked.cancelled() else asked.exception()
-        if self._closed or asked.cancelled():
-            return
-        if error is not None:
+    def look_around(self) -> None:
+        """Called once in a while: others are to see how far the run is, and an idle parent leaves memory."""
+        execution = self._execution
+        if self._steps.is_lost:
             self.start_over()
-            return
-        self._signals = [signal for signal in asked.result().signals if signal.number not in self._known]
-        self._go_on()
-        if self._has_signals and not self._leaving:
-            self._ask_signals()
+        elif self.is_live and execution is not None:
+            if self._saver.has_news(execution) or execution.compensations.changed:
+                self._save()
+            if self._steps.children and not self._steps.is_busy:
+                self._go_on()
+
+    def activity(self) -> Activity:
+        """What the run is doing."""
+        execution = self._execution
+        if execution is None:
+            return Activity()
+        activity = self._steps.activity()
+        if activity is None:
+            step = next(iter(execution.open.values()), None)
+            activity = Activity("" if step is None else storable(step.label))
+        awaited = waiting_for(execution, self._steps.children.values())
+        return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
+
+    def compensations(self) -> dict[str, str]:
+        """The names of the pending compensations, by step."""
+        return {} if self._execution is None else self._execution.compensations.pending
+
+    # ----------------------------------------------------------------------------------------------------- what is next
 
     def _go_on(self) -> None:
-        """Begins the steps that the waiting body has asked for, and stores what they rest on."""
-        execution = self._execution
-        if self._closed or self._leaving:
+        """Tells the body all that is new, begins the steps that it asks for, and stores what they rest on."""
+        execution, steps = self._execution, self._steps
+        if not self.is_live or execution is None:
             return
-        while execution.ending is None and (heard := self._next_signal()) is not None:
-            self._tell(heard)
-        for step in execution.asked():
-            if not isinstance(step.work, Wait):
-                self._gated.append(step)
-        ending = execution.ending
-        if ending is not None:
-            self._end(ending)
-            return
-        self._begin_gated()
-        if self._is_lost:
+        if steps.is_lost and execution.ending is None and not steps.outcomes:
             self.start_over()
-        elif self._under_way or self._gated:
-            if self._gated or len(self._unsaved) >= _UNSAVED_MAX or self._unsaved_bytes >= _UNSAVED_MAX_BYTES:
-                self._save()
-            self._set_timer()
-        else:
-            self._rest()
-
-    def _next_signal(self) -> StepOutcome | None:
-        """The next signal that the body waits for."""
-        execution = self._execution
-        if self._signals and self._is_catching_up:
-            return None
-        for signal in self._signals:
-            if not signal.name:
-                if execution.committed:
-                    continue
-                step = None
+            return
+        self._ask_signals()
+        while True:
+            self._tell_news(execution)
+            if steps.why_held:
+                self._hold(steps.why_held)
+                return
+            if execution.ending is not None:
+                self._end(execution, execution.ending)
+                return
+            if steps.is_busy and self._is_too_long(execution):
+                self._hold(f"{TOO_LONG}: add run.again(...) and retry it, or cancel it")
+                return
+            if self._suspects:
+                self._check_suspects(execution)
             else:
-                step = next(
-                    (
-                        step
-                        for step in execution.open.values()
-                        if isinstance(step.work, Wait)
-                        and step.work.signal == signal.name
-                        and step.work.about in (b"", signal.about)
-                    ),
-                    None,
-                )
-                if step is None:
-                    continue
-            self._signals.remove(signal)
-            self._hear(signal)
-            now_us = self._services.clock.wall_us()
-            if step is None:
-                return StepOutcome(CANCELLED, 1, b"", now_us)
-            return StepOutcome(step.name, step.number, step.digest, now_us, signal.value)
-        return None
+                steps.begin(execution.told)
+            if not steps.outcomes:
+                break
+        self._services.set_idle(self._stream, bool(steps.children) and not steps.is_busy)
+        if steps.is_lost:
+            self.start_over()
+        elif steps.is_busy or self._signals.is_asking:
+            self._stay(execution, is_awaited=steps.has_gated)
+        else:
+            self._rest(execution)
 
-    def _hear(self, signal: PendingSignal) -> None:
-        self._heard.append(signal.number)
-        self._known.add(signal.number)
+    def _tell_news(self, execution: Execution) -> None:
+        steps = self._steps
+        while True:
+            asked = execution.asked()
+            steps.add(asked)
+            for step in asked:
+                if step.suspect is not None and step.suspect not in self._checked:
+                    self._suspects.add(step.suspect)
+            for step in execution.abandoned():
+                steps.abandon(step)
+            if execution.ending is not None:
+                return
+            news: tuple[StepOutcome, int] | None
+            if steps.outcomes:
+                news = steps.outcomes.popleft(), 0
+            else:
+                now_us, timers_only = self._services.clock.wall_us(), self._is_catching_up(execution)
+                news = self._signals.next_outcome(execution, now_us, timers_only=timers_only)
+            if news is None:
+                return
+            self._active_s = self._services.loop.time()
+            self._saver.add(*news)
+            try:
+                execution.tell(news[0])
+            except Unfit as unfit:
+                execution.ending = Failed(unfit)
 
-    @property
-    def _is_catching_up(self) -> bool:
+    def _is_catching_up(self, execution: Execution) -> bool:
         """True if the drive before this one may have begun what comes next, without having stored why.
 
         It has if all goes as it went then. So nothing else is told until then: a cancelled run would not ask for those
         steps again, and never undo them.
         """
-        execution = self._execution
-        if execution.told >= min(self._surely_new, self._hears_after) or len(execution.open) != 1:
+        if execution.told >= min(self._steps.surely_new, self._hears_after) or len(execution.open) != 1:
             return False
         (step,) = execution.open.values()
         return step.is_command and execution.loop.next_timer_us is None
 
-    def _tell(self, outcome: StepOutcome) -> None:
-        self._add(outcome)
-        try:
-            self._execution.tell(outcome)
-        except Unfit as unfit:
-            self._execution.ending = Failed(unfit)
+    def _is_too_long(self, execution: Execution) -> bool:
+        """True if the history is over its limit. A run that is cancelled or ends gets as much room again."""
+        counted = execution.told - max(self._extended_at, execution.winds_up_since or 0)
+        return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
-    def _add(self, outcome: StepOutcome) -> None:
-        self._unsaved.append(outcome)
-        self._unsaved_bytes += len(outcome.reply)
+    def _ask_signals(self) -> None:
+        signals = self._signals
+        if signals.are_stale and not signals.is_asking:
+            signals.is_asking, signals.are_stale = True, False
+            self._situation().add_done_callback(partial(self._asked, self._services.clock.wall_us()))
 
-    def _rest(self) -> None:
-        """Lets a run with no step under way wait for a signal or a timer."""
-        next_us = self._execution.loop.next_timer_us
-        waits = any(isinstance(step.work, Wait) for step in self._execution.open.values())
-        if next_us is None and not waits:
-            self._hold("it waits for something that never comes: neither a step nor a signal nor a time")
-            return
-        if next_us is not None and next_us - self._services.clock.wall_us() < self._services.settings.linger_s * 1e6:
+    def _asked(self, began_us: int, asked: asyncio.Future[Situation]) -> None:
+        signals = self._signals
+        signals.is_asking = False
+        if asked.cancelled() or asked.exception() is not None:
+            self.start_over()
+        elif asked.result().began_at == self._saver.began_at:
+            signals.known_until_us = began_us
+            signals.update(asked.result().signals)
+            self._go_on()
+        elif self.is_live:
+            self.start_over()
+
+    def _stay(self, execution: Execution, *, is_awaited: bool) -> None:
+        """Keeps the run in memory."""
+        if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_news(execution):
             self._save()
-            self._set_timer()
-            return
-        self._leaving = True
-        self._save(phase=Phase.WAITING, wake_us=next_us or 0)
+        self._set_timer(None if self._signals.is_asking else execution.loop.next_timer_us)
 
-    def _set_timer(self) -> None:
-        next_us = self._execution.loop.next_timer_us
+    def _rest(self, execution: Execution) -> None:
+        """Lets a run with no step under way wait for a signal, a timer or its children."""
+        services, children = self._services, self._steps.children
+        timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
+        if timer_us is None and not execution.waits and not children:
+            self._hold("it waits for something that never comes: neither a step nor a signal nor a time")
+        elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
+            self._stay(execution, is_awaited=True)
+        elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
+            # Each wake-up asks all children, so a parent of many stays for longer.
+            self._stay(execution, is_awaited=False)
+        else:
+            wake_us = NEVER_US if timer_us is None else timer_us
+            if children:
+                wake_us = min(wake_us, now_us + min(max(now_us - execution.loop.now_us, _POLL_MIN_US), _POLL_MAX_US))
+            awaited = tuple(dict.fromkeys(children.values()))
+            self._save(Phase.WAITING, wake_us=0 if wake_us >= NEVER_US else wake_us, children=awaited)
+
+    def _set_timer(self, at_us: int | None) -> None:
         if self._timer is not None:
-            self._timer.cancel()
+            if self._timer[0] == at_us:
+                return
+            self._timer[1].cancel()
             self._timer = None
-        if next_us is not None and not self._closed:
-            delay_s = (next_us - self._services.clock.wall_us()) / 1e6
-            self._timer = self._services.loop.call_later(min(max(delay_s, 0.0), _TIMER_MAX_S), self._time_passes)
+        if at_us is not None:
+            delay_s = min(max((at_us - self._services.clock.wall_us()) / 1e6, 0.0), _TIMER_MAX_S)
+            self._timer = at_us, self._services.loop.call_later(delay_s, self._time_passes)
 
     def _time_passes(self) -> None:
         self._timer = None
-        now_us, next_us = self._services.clock.wall_us(), self._execution.loop.next_timer_us
-        if next_us is not None and next_us <= now_us:
-            self._tell(StepOutcome(TIME, 0, b"", now_us))
         self._go_on()
 
-    # -------------------------------------------------------------------------------------------------------- the steps
+    # --------------------------------------------------------------------------------------------- cleanups and defects
 
-    def _begin_gated(self) -> None:
-        """Begins the steps that rest on nothing that could still be lost."""
-        is_far_ahead = self._execution.told - self._stored > _UNSTORED_MAX
-        for _ in range(len(self._gated)):
-            step = self._gated.popleft()
-            if is_far_ahead or step.rests_on > self._stored or (step.committed and not self._commit_stored):
-                self._gated.append(step)
-                continue
-            self._under_way += 1
-            if isinstance(step.work, FunctionCall):
-                self._begin_function(step, step.work)
-            else:
-                self._call(step)
+    def _check_suspects(self, execution: Execution) -> None:
+        """Starts the trial of ``defects`` once the history leads to the steps in question."""
+        if not self._is_checking and self._saver.stored == execution.told:
+            self._is_checking = True
+            self._services.begin_task(self._check(execution.rules, set(self._suspects)))
 
-    def _key_of(self, step: Step[Any]) -> str:
-        """The same for all attempts of the step, and for no other step of any run."""
-        named = f"{self._stream}\n{self._began_at}\n{step.name}\n{step.number}"
-        return blake2b(named.encode(), digest_size=16).hexdigest()
-
-    def _call(self, step: Step[Any], tries: int = 0) -> None:
-        """Calls an entity. It acts once: its answer is stored there under the step's key."""
-        if self._closed:
-            return
-        if self._is_lost:
+    async def _check(self, rules: int, suspects: set[object]) -> None:
+        try:
+            read = partial(HistoryReader, self._services.store, self._stream, await self._situation())
+            defect = await escaping_defect(read, partial(self._run, rules, is_trial=True))
+        except (CallError, JournalError, EventError):
             self.start_over()
             return
-        services, asked = self._services, step.work
-        assert isinstance(asked, Call)
-        if not self.shard.lease_is_valid():
-            # Another node may run this by now.
-            services.loop.call_later(services.settings.retry_first_s, self._call, step, tries)
-            return
-        is_command = step.is_command
-        key = self._key_of(step) if is_command else None
-        deadline_s = asked.deadline_s or services.settings.call_deadline_s
-        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s)
-        call.trace = Trace(self._stream, self._stream)
-        if is_command:
-            call.driver = self._driver
-            if tries or self._execution.told < self._surely_new:
-                call.attempt = 2
-        services.region.begin(call).add_done_callback(partial(self._answered, step, tries))
-
-    def _answered(self, step: Step[Any], tries: int, answer: asyncio.Future[Any]) -> None:
-        error = None if answer.cancelled() else answer.exception()
-        if self._closed:
-            return
-        reply = refusal = b""
-        if error is None and not answer.cancelled():
-            reply = step.reply.encode(answer.result())
-        elif isinstance(error, IdempotencyKeyReused):
-            self._hold(f"{step.key} is asked with other arguments than before: {error}")
-            return
-        elif isinstance(error, Rejected):
-            refusal = refusal_as_stored(error)
-        else:
-            self._try_again(step, tries + 1, error, partial(self._call, step, tries + 1))
-            return
-        self._ended(step, reply, refusal)
-
-    def _ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
-        self._under_way -= 1
-        now_us = self._services.clock.wall_us()
-        self._tell(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
-        self._go_on()
-
-    def _try_again(self, step: Step[Any], tries: int, error: BaseException | None, again: Callable[[], None]) -> None:
-        """Repeats a step later: a technical failure is no outcome."""
-        settings = self._services.settings
-        delay_s = min(settings.retry_first_s * 2.0 ** min(tries - 1, 30), settings.retry_max_s)
-        if tries >= _SHOWN_TRIES and not self._leaving:
-            _log.warning("workflow.step_retried", run=self._stream, step=step.key, tries=tries, why=str(error))
-            self._save(step=step.label, tries=tries, why=f"{type(error).__name__}: {error}"[:_TEXT_MAX_CHARS])
-        self._services.loop.call_later(delay_s, again)
-
-    def _begin_function(self, step: Step[Any], work: FunctionCall, tries: int = 0) -> None:
-        task = self._services.begin_task(self._run_function(step, work, tries))
-        self._functions.add(task)
-        task.add_done_callback(self._functions.discard)
-
-    async def _run_function(self, step: Step[Any], work: FunctionCall, tries: int) -> None:
-        """Runs a function with effects outside, at least once."""
-        under_key.set(partial(self._key_of, step))
-        publisher.set(partial(self.tail.publish, step.key))
-        reply = refusal = b""
-        async with nullcontext() if work.only_waits else self._services.functions:
-            if self._closed or self._is_lost:
-                self.start_over()
-                return
-            try:
-                function = self._services.begin_function(step.name, work)
-                result = await (function if work.timeout_s is None else _within(work.timeout_s, function))
-                reply, _ = step.reply.store(result, f"the result of {step.name}")
-            except Rejected as refused:
-                refusal = refusal_as_stored(refused)
-            except Exception as error:  # noqa: BLE001 - whatever it is, it is tried again
-                tries += 1
-                if work.attempts is None or tries < work.attempts:
-                    if not self._closed:
-                        self.tail.ended(step.key, again=True)
-                        self._try_again(step, tries, error, partial(self._begin_function, step, work, tries))
-                    return
-                why = f"{step.name} has failed {tries} times, at last with {type(error).__name__}: {error}"
-                refusal = refusal_as_stored(StepFailed(why[:_TEXT_MAX_CHARS]))
-        # The body has tasks of its own, which are not to run within this one.
-        self._services.loop.call_soon(self._function_ended, step, reply, refusal)
-
-    def _function_ended(self, step: Step[Any], reply: bytes, refusal: bytes) -> None:
-        if not self._closed:
-            self.tail.ended(step.key, again=False)
-            self._ended(step, reply, refusal)
+        self._is_checking = False
+        self._checked |= suspects
+        self._suspects -= suspects
+        if defect is None:
+            self._go_on()
+        elif self.is_live:
+            self._hold(located_error_text(defect))
 
     # ------------------------------------------------------------------------------------------------------ the history
 
-    def _call_history(self, name: str, *args: Any) -> asyncio.Future[Any]:
-        region = self._services.region
-        return region.begin(Call(region, self._pid, _handlers[name], args))
+    def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Any) -> None:
+        """Stores the progress. Any other phase than ``RUNNING`` makes it the last save of this drive."""
+        execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
+        activity = activity or self.activity()
+        if is_last:
+            self.is_live = False
+        self._saver.save(execution, activity, partial(self._saved, is_last), phase, **more)
 
-    def _save(self, *, phase: str = Phase.RUNNING, **more: Any) -> None:
-        """Gives the history what the body was told since the last time."""
-        execution, outcomes = self._execution, self._unsaved
-        waits = tuple(
-            (step.work.signal, step.work.about) for step in execution.open.values() if isinstance(step.work, Wait)
-        )
-        committed = execution.committed and not self._committed
-        parts, said = tuple(self.tail.store()), execution.said - self._said
-        is_news = bool(outcomes or parts or more or committed)
-        if not is_news and phase == Phase.RUNNING and waits == self._saved_waits:
-            return
-        if self._sent + len(outcomes) > self._services.settings.outcomes_max and phase == Phase.RUNNING:
-            phase, more = Phase.HELD, {"why": "its history has grown too long: use run.again(...) to begin a new one"}
-            self._leaving = True
-        if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
-            _log.warning(
-                "workflow.long_history",
-                run=self._stream,
-                outcomes=_MANY_OUTCOMES,
-                hint="run.again(...) begins a new one",
-            )
-        step = next(iter(execution.open.values()), None)
-        if "refusal" in more or (step is None and phase == Phase.HELD):
-            step = execution.last_step
-        more.setdefault("step", "" if step is None else step.label)
-        encoded = encode_outcomes(outcomes) if outcomes else b""
-        advance = Advance(
-            self._chain,
-            phase,
-            len(outcomes),
-            encoded,
-            tuple(self._heard),
-            committed,
-            waits,
-            parts=parts,
-            said=max(said, 0),
-            **more,
-        )
-        self._sent += len(outcomes)
-        self._chain = chained(self._chain, encoded)
-        self._committed, self._saved_waits, self._said = execution.committed, waits, execution.said
-        self._unsaved, self._unsaved_bytes, self._heard = [], 0, []
-        region = self._services.region
-        call: Call[bool] = Call(region, self._pid, _handlers["advance"], (advance,))
-        # It is for the history to refuse where another node runs the body by now: what it does rests on what is stored.
-        call.driver = self._driver
-        region.begin(call).add_done_callback(partial(self._saved, self._sent, self._committed, self._leaving))
-
-    def look_around(self) -> None:
-        """Called once in a while: others are to see how far it is."""
-        if self._is_lost:
-            self.start_over()
-        elif self._runs and not self._leaving:
-            self._save()
-
-    def _saved(self, count: int, committed: bool, is_last: bool, answer: asyncio.Future[bool]) -> None:
-        error = None if answer.cancelled() else answer.exception()
+    def _saved(self, is_last: bool, answer: asyncio.Future[bool]) -> None:
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
         if self._closed:
             return
-        if error is not None or answer.cancelled():
-            if isinstance(error, CancelledBefore):
-                # It is told just before the outcome that has made it decide.
-                self.start_over(hears_after=self._execution.committed_after - 1)
-                return
+        if isinstance(error, CancelledBefore) and self._execution is not None:
+            # It is told just before the outcome that has made it decide.
+            self.start_over(hears_after=self._execution.committed_after - 1)
+        elif error is not None:
             if not isinstance(error, Late):
                 _log.warning("workflow.not_stored", run=self._stream, why=str(error))
             self.start_over()
-            return
-        self._stored, self._commit_stored = count, committed
-        if not self._leaving:
-            self._go_on()
         elif is_last:
             self._leave(goes_on=answer.result())
+        else:
+            self._go_on()
 
-    def _leave(self, *, goes_on: bool) -> None:
-        """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
-        self.close()
-        if goes_on or self._has_signals or self.is_wanted:
-            self._services.take_up_again(self._stream, 0, _NEVER)
-
-    def _end(self, ending: Ending) -> None:
-        """Stores how the body has ended."""
-        not_undone = tuple(self._execution.not_undone)
+    def _end(self, execution: Execution, ending: Ending) -> None:
+        """Stores how the body has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
-            self._hold(_text_of(ending.error))
+            self._hold(located_error_text(ending.error))
             return
-        self._leaving = True
+        if not self._steps.stop_all():
+            self._set_timer(None)
+            return
+        more: dict[str, Any] = {"not_undone": tuple(execution.compensations.not_undone)}
+        activity = Activity()
         try:
             if isinstance(ending, BodyRefused):
-                why = "" if not_undone else str(ending.refusal)[:_TEXT_MAX_CHARS]
-                self._save(refusal=refusal_as_stored(ending.refusal), why=why, not_undone=not_undone)
+                more["refusal"], activity = checked_refusal(ending.refusal), Activity(self._last_step())
             elif isinstance(ending, Replaced):
-                self._save(again=ending.again)
+                more["again"] = ending.again
             else:
-                result, _ = self._workflow.signature.reply.store(ending.value, "its result")
-                check_size("its result", result, GIVEN_MAX_BYTES)
-                self._save(result=result, not_undone=not_undone)
-        except (TypeError, ValueError, OverflowError) as error:
+                more["result"], _ = self._workflow.signature.reply.store(ending.value, "its result")
+                check_size("its result", more["result"], GIVEN_MAX_BYTES)
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             self._hold(f"what it ends with cannot be stored: {error}")
+        else:
+            self._save(Phase.DONE, activity, **more)
 
     def _hold(self, why: str) -> None:
         """Holds a run that cannot go on with this code: nothing is undone, and nothing new begins."""
+        if self._closed:
+            return
+        why = storable(why)
         _log.error("workflow.held", run=self._stream, why=why)
-        self._leaving = True
-        self._save(phase=Phase.HELD, why=why)
+        now = self.activity()
+        self._steps.halt()
+        self._save(Phase.HELD, Activity(now.step or self._last_step(), now.attempt, now.error, why, (), now.failures))
 
-
-async def _within(timeout_s: float, function: Awaitable[object]) -> object:
-    async with asyncio.timeout(timeout_s):
-        return await function
-
-
-def _text_of(error: BaseException) -> str:
-    """Says what went wrong, and where outside of actorkit."""
-    frames = [frame for frame in extract_tb(error.__traceback__) if not frame.filename.startswith(_OWN_CODE)]
-    where = f", at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
-    return f"{type(error).__name__}: {error}{where}"[:_TEXT_MAX_CHARS]
+    def _last_step(self) -> str:
+        step = None if self._execution is None else self._execution.last_step
+        return "" if step is None else storable(step.label)

@@ -1,30 +1,33 @@
 """Ends (a shell): whoever waits for the end of a run, wherever that is run.
 
 The node that runs it is told who waits, and tells them. That may get lost, so the run itself is asked now and then.
+
+When a run is replaced, those who wait for it at that moment get its own end. Later ones get the end of its replacement.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import RunHistory
+from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.listening import Listening
+from actorkit.workflow.rewinding import rewind
 
 __all__ = ["Ends"]
 
-_ENDING: Final = entity_type_of(RunHistory).handlers["ending"]
+_ENDING: Final = HANDLERS["ending"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000
@@ -45,6 +48,36 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
     refusal: bytes
 
 
+class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
+    """Tells a waiting node that the run is going to be replaced."""
+
+    stream: str
+
+
+class SupersededRunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="superseded-run-ended"):
+    """Tells a waiting node that a run has ended, and that its replacement has begun."""
+
+    stream: str
+    result: bytes
+    refusal: bytes
+
+
+class _Waiter:
+    """One caller that waits for the end of a run."""
+
+    __slots__ = ("ending", "is_superseded", "through_replacement", "woken")
+
+    def __init__(self, *, through_replacement: bool) -> None:
+        self.through_replacement = through_replacement
+        self.is_superseded = False
+        self.ending: tuple[bytes, bytes] | None = None
+        self.woken: asyncio.Future[None] | None = None
+
+    def wake(self) -> None:
+        if self.woken is not None and not self.woken.done():
+            self.woken.set_result(None)
+
+
 class Ends(Follower):
     """Follows runs for the program around the workflows."""
 
@@ -52,62 +85,89 @@ class Ends(Follower):
         self._region = region
         self._remoting = remoting
         self.listen = listening.listen
+        self._journal = listening.journal
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[str, dict[asyncio.Future[tuple[bytes, bytes] | None], None]] = {}
+        self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers that wait here, by stream."""
         self._followed: dict[str, dict[str, None]] = {}
         """The addresses of nodes with waiting callers, by stream."""
         remoting.register(RunFollowed, self._is_followed)
-        remoting.register(RunEnded, lambda _, message: self._told(message.stream, message.result, message.refusal))
+        remoting.register(RunEnded, lambda _, told: self._told(told.stream, told.result, told.refusal))
+        remoting.register(RunSuperseded, lambda _, told: self._mark(told.stream))
+        remoting.register(
+            SupersededRunEnded, lambda _, told: self._told(told.stream, told.result, told.refusal, is_replaced=True)
+        )
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)
 
-    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        """Waits until the run has ended. What keeps it from answering is waited out: whoever has less time than that
-        sets a timeout."""
-        stream = str(pid)
-        wait_s = 0.0 if has_ended else _ASK_FIRST_S
-        while True:
-            if wait_s and (ending := await self._wait(stream, wait_s)) is not None:
-                return ending
-            wait_s = min(max(2 * wait_s, _ASK_FIRST_S), _ASK_MAX_S)
-            try:
-                ending = cast("tuple[bytes, bytes] | None", await self._ask(pid))
-            except (Unavailable, Overloaded, OutcomeUnknown):
-                continue
-            if ending is not None:
-                return ending
+    async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
+        """Takes a held run back, as ``RunReference.rewind`` says."""
+        return await rewind(self._region, self._journal, pid, step, force=force)
 
-    def _ask(self, pid: PersistenceId) -> asyncio.Future[Any]:
+    async def follow(
+        self, pid: PersistenceId, *, has_ended: bool, through_replacement: bool = False
+    ) -> tuple[bytes, bytes]:
+        """Waits until the run has ended, and waits out any outage. A caller with less time sets a timeout.
+
+        ``through_replacement``: if the run is replaced meanwhile, the caller waits for the replacement.
+        """
+        stream, waiter = str(pid), _Waiter(through_replacement=through_replacement)
+        waiting = self._waiting.setdefault(stream, {})
+        waiting[waiter] = None
+        wait_s = 0.0 if has_ended else _ASK_FIRST_S
+        try:
+            while True:
+                if wait_s and waiter.ending is None:
+                    await self._wait(stream, waiter, wait_s)
+                if waiter.ending is not None:
+                    return waiter.ending
+                wait_s = min(max(2 * wait_s, _ASK_FIRST_S), _ASK_MAX_S)
+                with suppress(Unavailable, Overloaded, OutcomeUnknown):
+                    ending = await self.ask(pid)
+                    waiter.ending = waiter.ending or ending
+        finally:
+            del waiting[waiter]
+            if not waiting:
+                del self._waiting[stream]
+
+    def ask(self, pid: PersistenceId) -> asyncio.Future[tuple[bytes, bytes] | None]:
+        """Asks once for the end of a run; ``None``: it has not ended."""
         return self._region.begin(Call(self._region, pid, _ENDING, ()))
 
-    async def _wait(self, stream: str, within_s: float) -> tuple[bytes, bytes] | None:
-        """Waits until this node is told."""
-        future: asyncio.Future[tuple[bytes, bytes] | None] = self._loop.create_future()
-        waiting = self._waiting.setdefault(stream, {})
-        waiting[future] = None
+    async def _wait(self, stream: str, waiter: _Waiter, within_s: float) -> None:
+        """Waits until this node is told, or the time is up."""
+        waiter.woken = self._loop.create_future()
         if (owner := self._region.routing.owner(self._region.shard_of(stream))) is not None:
             self._remoting.send(owner, RunFollowed(stream))
-        timer = self._loop.call_later(within_s, _give_up, future)
+        timer = self._loop.call_later(within_s, waiter.wake)
         try:
-            return await future
+            await waiter.woken
         finally:
             timer.cancel()
-            waiting.pop(future, None)
-            if not waiting:
-                self._waiting.pop(stream, None)
 
-    def ended(self, stream: str, result: bytes, refusal: bytes) -> None:
-        """Tells those who wait for a run that it has ended here, durably."""
-        self._told(stream, result, refusal)
-        for address in self._followed.pop(stream, ()):
-            self._remoting.send(address, RunEnded(stream, result, refusal))
+    def superseded(self, stream: str) -> None:
+        """Tells those who wait for a run that its replacement was stored here."""
+        self._mark(stream)
+        for address in self._followed.get(stream, ()):
+            self._remoting.send(address, RunSuperseded(stream))
 
-    def _told(self, stream: str, result: bytes, refusal: bytes) -> None:
-        for future in self._waiting.get(stream, ()):
-            if not future.done():
-                future.set_result((result, refusal))
+    def ended(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
+        """Tells those who wait for a run that it has ended here, durably; ``is_replaced``: another one has begun."""
+        self._told(stream, result, refusal, is_replaced=is_replaced)
+        message = SupersededRunEnded if is_replaced else RunEnded
+        for address in self._followed.get(stream, ()) if is_replaced else self._followed.pop(stream, ()):
+            self._remoting.send(address, message(stream, result, refusal))
+
+    def _mark(self, stream: str) -> None:
+        for waiter in self._waiting.get(stream, ()):
+            waiter.is_superseded = not waiter.through_replacement
+
+    def _told(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
+        for waiter in self._waiting.get(stream, ()):
+            if waiter.ending is None and (waiter.is_superseded or not is_replaced):
+                waiter.ending = result, refusal
+                waiter.wake()
 
     def _is_followed(self, peer: Peer, message: RunFollowed) -> None:
         stream = message.stream
@@ -116,13 +176,8 @@ class Ends(Follower):
         if len(self._followed) < _FOLLOWED_MAX:
             self._followed.setdefault(stream, {})[peer.address] = None
         # It may have ended before.
-        self._ask(PersistenceId.parse(stream)).add_done_callback(partial(self._asked, stream))
+        self.ask(PersistenceId.parse(stream)).add_done_callback(partial(self._asked, stream))
 
     def _asked(self, stream: str, answer: asyncio.Future[tuple[bytes, bytes] | None]) -> None:
         if not answer.cancelled() and answer.exception() is None and (ending := answer.result()) is not None:
             self.ended(stream, *ending)
-
-
-def _give_up(future: asyncio.Future[Any]) -> None:
-    if not future.done():
-        future.set_result(None)

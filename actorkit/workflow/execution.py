@@ -21,16 +21,21 @@ from asyncio import CancelledError
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from actorkit.errors import Rejected, RunCancelled, StepFailed
+from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.body_loop import BodyLoop, body_loop
-from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, stored_refusal
+from actorkit.workflow.children import Child
+from actorkit.workflow.compensations import Compensation, Compensations
+from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.outcomes import StepOutcome, stored_refusal
+from actorkit.workflow.records import RULES
+from actorkit.workflow.work import ChildWait, FunctionCall, Step, Wait, Work
 
 __all__ = [
     "BodyRefused",
@@ -38,18 +43,17 @@ __all__ = [
     "Execution",
     "Failed",
     "Follower",
-    "FunctionCall",
     "Replaced",
     "Returned",
-    "Step",
     "Unfit",
-    "Wait",
     "current_execution",
+    "leaves",
 ]
 
 T = TypeVar("T")
 
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
+_STARTS: Final = (HANDLERS["start"], HANDLERS["replace"])
 
 
 class Follower(ABC):
@@ -60,6 +64,14 @@ class Follower(ABC):
         """Waits until the run has ended; its result and its refusal, one of which is empty. ``has_ended`` may be
         wrongly false."""
 
+    async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
+        """Starts the run if ``start`` is given, and waits for its result. Raises its rejection."""
+        has_ended = start is None or await start
+        result, refusal = await self.follow(pid, has_ended=has_ended)
+        if refusal:
+            raise stored_refusal(refusal)
+        return reply.decode(result)
+
 
 class Unfit(Exception):
     """An outcome in the journal is none that the code waits for. The text says which."""
@@ -67,129 +79,6 @@ class Unfit(Exception):
 
 class Closed(BaseException):
     """The body has left memory: what it does on its way out has no effect."""
-
-
-class Wait(msgspec.Struct, frozen=True, gc=False):
-    """A step that ends with a signal."""
-
-    signal: str
-    about: bytes
-    """A digest of what the signal has to be about; empty: anything."""
-
-
-class FunctionCall(msgspec.Struct, frozen=True):
-    """A step that is a function outside of the body."""
-
-    begin: Callable[[], Coroutine[Any, Any, Any]]
-    attempts: int | None = None
-    timeout_s: float | None = None
-    only_waits: bool = False
-    """True if the call does not count against ``functions_max``."""
-
-
-Work: TypeAlias = Call[Any] | FunctionCall | Wait
-
-
-class Step(Generic[T]):
-    """Something that the body waits for, or has stopped waiting for."""
-
-    __slots__ = (
-        "committed",
-        "digest",
-        "future",
-        "name",
-        "number",
-        "outcome",
-        "reply",
-        "rests_on",
-        "settled",
-        "value",
-        "work",
-    )
-
-    def __init__(
-        self,
-        name: str,
-        number: int,
-        digest: bytes,
-        work: Work,
-        reply: Encoding,
-        future: asyncio.Future[T],
-        rests_on: int,
-    ) -> None:
-        self.name = name
-        self.number = number
-        self.digest = digest
-        self.work = work
-        self.reply = reply
-        """The encoding of its reply."""
-        self.future = future
-        """The future that the body awaits; cancelled where it does not wait any more."""
-        self.rests_on = rests_on
-        """The number of outcomes that have to be stored before the step begins."""
-        self.committed = False
-        """True if the step begins only once the run's commit is stored."""
-        self.outcome: StepOutcome | None = None
-        self.value: T | None = None
-        self.settled: asyncio.Future[None] | None = None
-        """A future for awaiting an outcome that the body itself does not wait for."""
-
-    @property
-    def key(self) -> str:
-        return f"{self.name}#{self.number}"
-
-    @property
-    def label(self) -> str:
-        """The same for all runs that are at this step."""
-        work = self.work
-        return f"{work.pid.type}.{work.handler.name}" if isinstance(work, Call) else self.name
-
-    @property
-    def is_command(self) -> bool:
-        return isinstance(self.work, Call) and self.work.handler.kind == "command"
-
-    @property
-    def surely_refused(self) -> bool:
-        """True if it has not happened: one that has failed too often may have."""
-        outcome = self.outcome
-        return (
-            outcome is not None
-            and bool(outcome.refusal)
-            and not isinstance(stored_refusal(outcome.refusal), StepFailed)
-        )
-
-    def is_repeatable(self, outcome: StepOutcome) -> bool:
-        """True if the outcome comes again as it was, however often the step is begun again."""
-        if not self.is_command:
-            return False
-        return not outcome.refusal or stored_refusal(outcome.refusal).remembered
-
-
-class _Compensation:
-    """The call to make if a step has happened and its result comes to nothing."""
-
-    __slots__ = ("_by", "_call", "step", "taken")
-
-    def __init__(self, by: Any) -> None:
-        self._by = by
-        self._call = cast("Coroutine[Any, Any, object]", by) if isinstance(by, Coroutine) else None
-        self.step: Step[Any] | None = None
-        """Known once it has begun."""
-        self.taken = False
-        """The body has its result."""
-
-    def call(self, outcome: StepOutcome, result: Any) -> Coroutine[Any, Any, object]:
-        """Returns the undo. Raises ``StepFailed`` where that needs the step's result, and it may have one."""
-        if self._call is not None:
-            return self._call
-        if outcome.refusal:
-            raise StepFailed("it has failed as often as it may, and may have happened all the same")
-        call: Coroutine[Any, Any, object] = self._by(result)
-        return call
-
-    def drop(self) -> None:
-        if self._call is not None:
-            self._call.close()
 
 
 class Returned(msgspec.Struct, frozen=True):
@@ -230,12 +119,13 @@ class Again(BaseException):
 class Execution(Follower):
     """One body: begun once, then told one outcome after the other."""
 
-    def __init__(self, name: str, now_us: int, ends: Follower) -> None:
-        """``name`` is that of the run, ``now_us`` the time when it has begun; ``ends`` knows when other runs end."""
-        self._ends = ends
-        self.loop = BodyLoop(self, name)
+    def __init__(self, name: str, now_us: int, *, rules: int = RULES) -> None:
+        """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
+        self.rules = rules
+        self.loop = BodyLoop(self, name, rules)
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
+        self.loop.on_error = self._note_error
         self.told = 0
         """The number of outcomes that it was told."""
         self.rests_on = 0
@@ -245,23 +135,36 @@ class Execution(Follower):
         self.committed_after = 0
         """The number of outcomes that it was told before that."""
         self.ending: Ending | None = None
+        self.winds_up_since: int | None = None
+        """The number of outcomes when the function was first cancelled, or ended."""
         self.last_step: Step[Any] | None = None
         """The step that the body has heard of last, or has waited for when it was cut off; no undo."""
-        self.not_undone: list[tuple[str, str]] = []
-        """Steps that could not be undone, each with the reason."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
-        """The steps that have no outcome."""
+        """The steps that have no outcome, except for abandoned waits."""
+        self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
+        """The open waits by signal and ``about``, each with its place in the order of all waits."""
+        self.waits_changes = 0
+        """Grows whenever ``waits`` changes."""
+        self.started: dict[PersistenceId, Step[Any]] = {}
+        """The runs that this one has started."""
+        self.compensations = Compensations()
+        self.defect: BaseException | None = None
+        """The newest error that would hold the run if nothing caught it."""
         self.said = 0
         """The number of parts that the body has published."""
         self.on_said: Callable[[bytes], None] = _nothing
         """Called with each."""
+        self.is_closed = False
         self._asked: list[Step[Any]] = []
+        self._abandoned: list[Step[Any]] = []
+        self._abandoned_waits: dict[tuple[str, int], bytes] = {}
+        """Their digests. The previous release gave signals to such waits, and its histories must replay."""
         self._counts: dict[str, int] = {}
-        self._undos: list[_Compensation] = []
-        self._claim: _Compensation | None = None
+        self._claim: Compensation | None = None
         """The compensation for the step that begins next."""
-        self._main: asyncio.Task[Any]
-        self._closed = False
+        self._defect_at = -1
+        self._context = Context()
+        self._main: asyncio.Task[Any] | None = None
 
     # ------------------------------------------------------------------------------------------------- what it is told
 
@@ -276,26 +179,34 @@ class Execution(Follower):
 
     def tell(self, outcome: StepOutcome) -> None:
         """Tells the body one thing, and runs it until it waits. Raises ``Unfit`` where it does not wait for that."""
-        loop = self.loop
+        loop, main = self.loop, self._main
+        assert main is not None
         self.told += 1
         loop.now_us = max(loop.now_us, outcome.at_us)
         repeatable = False
         step: Step[Any] | None = None
-        if outcome.name == TIME:
-            if not loop.pass_time():
+        if outcome.is_time:
+            if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
                 raise Unfit("the code does not sleep where it slept before")
-        elif outcome.name == CANCELLED:
-            self._main.cancel()
-        else:
+        elif outcome.is_cancel:
+            self._wind_up()
+            main.cancel()
+        elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or step.digest != outcome.digest:
                 raise Unfit(self._unfit(outcome, step))
             repeatable = step.is_repeatable(outcome)
             self._settle(step, outcome)
-        if not self._main.done():
+        if not main.done():
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
             self.rests_on = self.told
+        self._run_body()
+
+    def suppose(self, step: Step[Any], value: object) -> None:
+        """Gives a step a result that it never had. Only for an execution that is thrown away afterwards."""
+        del self.open[step.name, step.number]
+        step.future.set_result(value)
         self._run_body()
 
     def asked(self) -> list[Step[Any]]:
@@ -303,14 +214,20 @@ class Execution(Follower):
         asked, self._asked = self._asked, []
         return [step for step in asked if step.outcome is None]
 
+    def abandoned(self) -> list[Step[Any]]:
+        """The steps other than waits that it has abandoned since the last time, and that have no outcome."""
+        abandoned, self._abandoned = self._abandoned, []
+        return [step for step in abandoned if step.outcome is None]
+
     def close(self) -> None:
         """Drops the body from memory."""
-        self._closed = True
-        for undo in self._undos:
-            undo.drop()
-        self._undos.clear()
-        self.open.clear()
+        self.is_closed = True
+        self.on_said = _nothing
         self.loop.drop()
+        self.compensations.drop()
+        for held in (self.open, self.waits, self.started, self._asked, self._abandoned):
+            held.clear()
+        self._main = self._claim = self.last_step = self.defect = self.ending = None
 
     def _waits_for_more(self) -> bool:
         """True if something else could have been told in place of the newest outcome."""
@@ -319,7 +236,11 @@ class Execution(Follower):
     def _settle(self, step: Step[Any], outcome: StepOutcome) -> None:
         step.outcome = outcome
         future = step.future
+        if isinstance(step.work, Wait):
+            self._end_wait(step, step.work)
         if outcome.refusal:
+            if step.surely_refused:
+                self.compensations.needless(step)
             if not future.done():
                 future.set_exception(stored_refusal(outcome.refusal))
         else:
@@ -332,11 +253,29 @@ class Execution(Follower):
         if step.settled is not None:
             step.settled.set_result(None)
 
+    def _awaited(self, step: Step[Any], future: asyncio.Future[Any]) -> None:
+        if not future.cancelled() or step.outcome is not None or self.is_closed:
+            return
+        if isinstance(step.work, Wait):
+            del self.open[step.name, step.number]
+            self._abandoned_waits[step.name, step.number] = step.digest
+            self.compensations.needless(step)
+            self._end_wait(step, step.work)
+        else:
+            self._abandoned.append(step)
+
+    def _end_wait(self, step: Step[Any], wait: Wait) -> None:
+        same = self.waits[wait.signal, wait.about]
+        del same[step]
+        if not same:
+            del self.waits[wait.signal, wait.about]
+        self.waits_changes += 1
+
     def _unfit(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
         if step is not None:
             return f"{step.key} is asked with other arguments than the first time"
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
-        return f"the journal has an outcome of {outcome.name}#{outcome.number}, and the code waits for {waits}"
+        return f"the journal has an outcome of {outcome.key}, and the code waits for {waits}"
 
     def _run_body(self) -> None:
         try:
@@ -352,6 +291,9 @@ class Execution(Follower):
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """An entity is called: the future ends in its reply or its refusal."""
+        if self.is_closed:
+            call.close()
+            raise Closed
         if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
         if call.key is not None:
@@ -360,22 +302,47 @@ class Execution(Follower):
         step = self.begin_step(f"{call.pid}.{call.handler.name}", signature.digest(call.args), call, signature.reply)
         call.progress = "queued"
         call.future = step.future
+        if call.handler in _STARTS:
+            self.started[call.pid] = step
         return step.future
 
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
         """Takes down something that the body awaits from now on."""
-        if self._closed:
+        if self.is_closed:
             raise Closed
-        if body_loop() is not self.loop:
+        loop = self.loop
+        if body_loop() is not loop:
             raise RuntimeError(f"{name} belongs to the body of a workflow, and was asked for outside of it")
+        if isinstance(work, FunctionCall) and work.attempts is not None:
+            # An interrupted attempt can only be counted if the stored history leads to this step.
+            self.rests_on = self.told
         number = self._counts[name] = self._counts.get(name, 0) + 1
-        step: Step[Any] = Step(name, number, digest, work, reply, self.loop.create_future(), self.rests_on)
-        step.committed = self.committed
+        step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.rests_on)
+        step.asked_at, step.committed = self.told, self.committed
+        step.future.add_done_callback(partial(self._awaited, step), context=self._context)
         self.open[name, number] = step
         self._asked.append(step)
+        if isinstance(work, Wait):
+            self.waits_changes += 1
+            self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes
+        elif (error := loop.handled_error()) is not None:
+            self._asked_in_handler(step, error)
         if self._claim is not None:
-            self._claim.step, self._claim = step, None
+            self.compensations.begun(self._claim, step)
+            self._claim = None
         return step
+
+    def _asked_in_handler(self, step: Step[Any], error: BaseException) -> None:
+        step.in_handler = True
+        self._note_error(error)
+        if self.defect is not None and self._defect_at == self.told:
+            trace = self.defect.__traceback__
+            step.suspect = step.label, type(self.defect), trace and (trace.tb_frame.f_code, trace.tb_lineno)
+
+    def _note_error(self, error: BaseException) -> None:
+        defect = next((each for each in leaves(error) if _is_defect(each)), None)
+        if defect is not None:
+            self.defect, self._defect_at = defect, self.told
 
     def say(self, part: bytes) -> None:
         """Publishes a part for the body."""
@@ -384,17 +351,33 @@ class Execution(Follower):
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
         """Waits for the end of another run."""
-        work = FunctionCall(partial(self._ends.follow, pid, has_ended=has_ended), only_waits=True)
-        ending: tuple[bytes, bytes] = await self.begin_step(f"{pid} ends", b"", work, _ENDING).future
+        ending: tuple[bytes, bytes] = await self.begin_step(
+            f"{pid} ends", b"", ChildWait(pid, has_ended), _ENDING
+        ).future
         return ending
+
+    async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
+        if self.rules == 1:
+            return await super().result(pid, start, reply)
+        claim = self._claim
+        child = Child(self, pid, reply, is_compensated=claim is not None)
+        if claim is not None:
+            claim.child = child
+        try:
+            return await child.wait(start)
+        except Rejected:
+            self.compensations.needless(None if claim is None else claim.step)
+            raise
 
     async def do(self, call: Coroutine[Any, Any, T], undo: Any) -> T:
         """A step that ``undo`` takes back, if the run fails or nobody gets its result."""
+        entry = Compensation(undo)
         if self.committed:
             call.close()
+            entry.drop()
             raise RuntimeError("after commit() there is no way back: await the step without an undo")
-        entry = self._claim = _Compensation(undo)
-        self._undos.append(entry)
+        self._claim = entry
+        self.compensations.stack.append(entry)
         result = await call
         entry.taken = True
         return result
@@ -403,16 +386,13 @@ class Execution(Follower):
         """Keeps what has been done up to now."""
         if not self.committed:
             self.committed, self.committed_after = True, self.told
-        for undo in self._undos:
-            if undo.taken:
-                undo.drop()
-        self._undos = [undo for undo in self._undos if not undo.taken]
+        self.compensations.keep_taken()
 
     # ------------------------------------------------------------------------------------------------------ how it ends
 
     def _returned(self, main: asyncio.Task[Any]) -> None:
         """Takes the body's ending, and winds up the tasks and undos that it leaves behind."""
-        if self._closed:
+        if self.is_closed:
             return
         error = CancelledError() if main.cancelled() else main.exception()
         ending: Ending
@@ -429,39 +409,37 @@ class Execution(Follower):
         else:
             ending = BodyRefused(refusal)
         undo_all = isinstance(ending, BodyRefused)
-        if self.loop.tasks or (undo_all and self._undos) or not all(undo.taken for undo in self._undos):
+        self._wind_up()
+        if (
+            self.loop.tasks
+            or self.loop.generators
+            or any(undo_all or not each.taken for each in self.compensations.stack)
+        ):
             unwinding = self.loop.create_task(self._unwind(undo_all=undo_all))
             unwinding.add_done_callback(lambda task: self._unwound(task, ending))
         else:
             self.ending = ending
 
+    def _wind_up(self) -> None:
+        if self.winds_up_since is None:
+            self.winds_up_since = self.told
+
     def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
-        if not self._closed:
+        if not self.is_closed:
             error = None if unwinding.cancelled() else unwinding.exception()
             self.ending = ending if error is None else Failed(error)
 
     async def _unwind(self, *, undo_all: bool) -> None:
         """Cancels what still runs, and undoes what has come to nothing, the newest first."""
-        left = [task for task in self.loop.tasks if task is not asyncio.current_task()]
+        loop = self.loop
+        left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
         for task in left:
             task.cancel()
         if left:
             await asyncio.wait(left)
-        while self._undos:
-            undo = self._undos[-1]
-            step = undo.step
-            if step is not None and step.outcome is None:
-                # It may yet happen.
-                step.settled = self.loop.create_future()
-                await step.settled
-            self._undos.pop()
-            if step is None or step.outcome is None or step.surely_refused or (undo.taken and not undo_all):
-                undo.drop()
-                continue
-            try:
-                await undo.call(step.outcome, step.value)
-            except Rejected as refusal:
-                self.not_undone.append((step.key, str(refusal)))
+        await loop.finish_cleanups()
+        await self.compensations.run(of_taken=undo_all)
+        await loop.finish_cleanups()
 
 
 def _nothing(_: bytes) -> None:
@@ -476,7 +454,7 @@ def current_execution() -> Execution | None:
 
 def _refusal_of(error: BaseException) -> Rejected | None:
     """The refusal that an error of the body stands for; ``None``: it is no refusal."""
-    errors = list(_leaves(error))
+    errors = list(leaves(error))
     for each in errors:
         if not isinstance(each, Rejected | TimeoutError | CancelledError):
             return None
@@ -486,9 +464,14 @@ def _refusal_of(error: BaseException) -> Rejected | None:
     return RunCancelled("the run was cancelled") if isinstance(first, CancelledError) else RunCancelled("time was up")
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def _is_defect(error: BaseException) -> bool:
+    return isinstance(error, Exception) and not isinstance(error, Rejected | TimeoutError)
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """The errors in an exception group, or the error itself."""
     if isinstance(error, BaseExceptionGroup):
         for each in cast("BaseExceptionGroup[BaseException]", error).exceptions:
-            yield from _leaves(each)
+            yield from leaves(each)
     else:
         yield error

@@ -1,67 +1,85 @@
-"""History: the entity that is one run of a workflow, and the truth about it.
+"""History: the entity that stores one run of a workflow.
 
-It decides like any other: whether the run begins, which outcomes come next, whether it can still be cancelled. Whoever
-runs the body (``runner``) only proposes, and says after which outcome: so of two that run the same body, as after a
-pause, one finds out that it is late, and nothing is stored twice.
+The entity decides whether the run begins, which outcomes come next and whether the run can still be cancelled. The node
+that executes the function only proposes outcomes, and names the ones that precede them. If two nodes execute the same
+run, as after a pause, one of them learns that it is late, and nothing is stored twice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from hashlib import blake2b
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
 
 import msgspec
 
-from actorkit.errors import Rejected
+from actorkit.errors import Rejected, RunCancelled, RunTerminated
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
-from actorkit.persistence.events import Event, field
-from actorkit.persistence.state import State, applies
-from actorkit.workflow.outcomes import stored_refusal
+from actorkit.workflow.outcomes import refusal_as_stored
+from actorkit.workflow.records import (
+    PIECE_BYTES,
+    RULES,
+    Attempts,
+    Began,
+    Beginning,
+    Committed,
+    Ended,
+    Heard,
+    NotUndone,
+    PartsPublished,
+    PendingSignal,
+    Phase,
+    Rewound,
+    RunHeld,
+    RunState,
+    Signalled,
+    Superseded,
+    Told,
+    Waits,
+)
+from actorkit.workflow.texts import storable
+
+if TYPE_CHECKING:
+    from actorkit.persistence.entity import Entity
 
 __all__ = [
     "GIVEN_MAX_BYTES",
+    "HANDLERS",
+    "TOO_LONG",
+    "Activity",
     "Advance",
     "Began",
     "Beginning",
     "CancelledBefore",
     "Ended",
     "Late",
-    "PendingSignal",
+    "NotUndone",
     "Phase",
+    "RunHeld",
     "RunHistory",
     "RunStatus",
     "Situation",
     "Told",
-    "chained",
+    "Waits",
 ]
 
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 """The most that arguments, a signal or a result take: they stand in events, with a little beside them."""
+TOO_LONG: Final = "its history has grown too long"
 _SIGNALS_MAX: Final = 1_000
+_SIGNAL_EXTRA_BYTES: Final = 100
+_WATCHERS_MAX: Final = 1_000
+"""Further parents find the end of a run by polling."""
+_LISTED_MAX: Final = 1_000
+_RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
-_WHY_MAX_CHARS: Final = 1_000
-_PIECE_BYTES: Final = 1 << 19
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class Phase:
-    """The phases of a run, as the table of runs has them."""
-
-    RUNNING: Final = "running"
-    WAITING: Final = "waiting"
-    """The run waits for a signal or a timer, and is in no node's memory."""
-    HELD: Final = "held"
-    """The code has failed, or does not fit what has happened: it goes on with the next release, or ``retry``."""
-    DONE: Final = "done"
-    REFUSED: Final = "refused"
-    """The run was refused or cancelled, and its steps are undone."""
-    STUCK: Final = "stuck"
-    """The run was refused, and a step could not be undone: a person has to look at it."""
 
 
 class Late(Rejected, code="actorkit.run-late", remembered=False):
@@ -72,50 +90,58 @@ class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered
     """The run was cancelled before its decision, which does not hold."""
 
 
-class Beginning(msgspec.Struct, frozen=True):
-    """The version and the arguments that a run begins with."""
+class Activity(msgspec.Struct, frozen=True):
+    """What a run is doing. The fields are those of ``RunStatus``."""
 
-    version: int
-    arguments: bytes
-    digest: bytes
+    step: str = ""
+    attempt: int = 0
+    error: str = ""
+    why: str = ""
+    waiting_for: tuple[str, ...] = ()
+    failures: int = 0
+    """The number of failed attempts of the step."""
 
 
-class PendingSignal(msgspec.Struct, frozen=True):
-    """A signal that the body has not heard."""
+class LiveRun(Protocol):
+    """A run in this node's memory. It is ahead of its history."""
 
-    number: int
-    name: str
-    """Empty: the run is to end."""
-    value: bytes
-    about: bytes
+    def activity(self) -> Activity: ...
+
+    def compensations(self) -> dict[str, str]:
+        """The names of the pending compensations, by step, oldest first."""
+        ...
 
 
 class Advance(msgspec.Struct, frozen=True):
-    """The progress of a run since the last time."""
+    """The progress of a run since its last save."""
 
+    began_at: int
     after: bytes
     """The digest of all outcomes that were stored before, as ``chained`` gives it."""
     phase: str
+    """``DONE`` for any end."""
+    activity: Activity
     count: int = 0
     outcomes: bytes = b""
     """The ``count`` new outcomes, as a MessagePack array."""
     heard: tuple[int, ...] = ()
     """The signals among them."""
-    committed: bool = False
+    committed_after: int | None = None
     waits: tuple[tuple[str, bytes], ...] = ()
     """The signals that it waits for, each with what it has to be about."""
-    step: str = ""
-    tries: int = 0
-    why: str = ""
-    wake_us: int = 0
-    """The time of the next timer of a run that leaves memory; 0: it has none."""
-    result: bytes = b""
-    refusal: bytes = b""
-    not_undone: tuple[tuple[str, str], ...] = ()
+    attempts: tuple[Attempts, ...] = ()
+    compensations: tuple[tuple[str, str], ...] = ()
     parts: tuple[bytes, ...] = ()
     """The parts that it has published."""
     said: int = 0
-    """The number of these parts that the body itself has published."""
+    """The number of these parts that the function itself has published."""
+    wake_us: int = 0
+    """The time at which a run that leaves memory is woken; 0: at none."""
+    children: tuple[str, ...] = ()
+    """The runs whose end wakes it."""
+    result: bytes = b""
+    refusal: bytes = b""
+    not_undone: tuple[tuple[str, str], ...] = ()
     again: Beginning | None = None
 
 
@@ -135,10 +161,13 @@ class Situation(msgspec.Struct, frozen=True):
     said: int
     signals: tuple[PendingSignal, ...]
     is_over: bool
+    rules: int = 1
+    extended_at: int = 0
+    rewinds: tuple[int, ...] = ()
 
 
 class RunStatus(msgspec.Struct, frozen=True):
-    """The phase of a run, and the signals that it waits for."""
+    """The phase of a run, and what the run is doing."""
 
     phase: str
     """``running``, ``waiting``, ``held``, ``done``, ``refused`` or ``stuck``; empty: it was never started."""
@@ -146,175 +175,14 @@ class RunStatus(msgspec.Struct, frozen=True):
     """The reason why the run does not go on, or was refused; for people."""
     waits: dict[str, str]
     """The signals that it waits for, each with the digest of what it has to be about; that may be empty."""
-
-
-class Began(Event):
-    """A history begins."""
-
-    version: int
-    arguments: bytes
-    digest: bytes
-    seed: int
-    at: int
-    """The event's own sequence."""
-    now_us: int
-
-
-class Told(Event):
-    """The body was told something."""
-
-    count: int
-    """The number of outcomes; 0: their bytes continue in the next event."""
-    outcomes: bytes
-
-
-class Committed(Event):
-    """The run has committed: there is no way back."""
-
-
-class Superseded(Event):
-    """The run is to begin anew, with other arguments, when it has ended."""
-
-    version: int
-    arguments: bytes
-    digest: bytes
-
-
-class Signalled(Event):
-    """Somebody has sent a signal."""
-
-    name: str
-    value: bytes
-    about: bytes
-
-
-class Heard(Event):
-    """The body was told a signal."""
-
-    number: int
-
-
-class Waits(Event):
-    """The run waits for these signals."""
-
-    signals: tuple[tuple[str, bytes], ...]
-    rests: bool
-    """True if the run does nothing but wait."""
-
-
-class PartsPublished(Event, name="Published"):
-    """The run has published parts before its end."""
-
-    first: int
-    """The offset of the first part."""
-    parts: tuple[bytes, ...]
-    said: int
-    """The number of parts from the body itself, which publishes them again when it is replayed."""
-
-
-class RunHeld(Event, name="Held"):
-    """The run cannot go on with this code."""
-
-    why: str
-
-
-class NotUndone(Event):
-    """Something that it has done could not be undone."""
-
-    step: str
-    why: str
-
-
-class Ended(Event):
-    """The run has returned, or was refused."""
-
-    result: bytes
-    refusal: bytes
-
-
-class RunState(State):
-    phase: str = ""
-    why: str = ""
-    digest: bytes = b""
-    began_at: int = 0
-    told: int = 0
-    chain: bytes = b""
-    committed: bool = False
-    signalled: int = 0
-    signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
-    waits: tuple[tuple[str, bytes], ...] = ()
-    not_undone: int = 0
-    published: int = 0
-    said: int = 0
-    next: Beginning | None = None
-    """The next beginning, for when the run has ended."""
-    result: bytes = b""
-    refusal: bytes = b""
-
-    @applies(Began)
-    def begin(self, event: Began) -> None:
-        self.phase, self.began_at, self.told, self.chain = Phase.RUNNING, event.at, 0, b""
-        self.committed, self.waits, self.said = False, (), 0
-        self.digest, self.next = event.digest, None
-        self.result = self.refusal = b""
-        self.why, self.not_undone = "", 0
-
-    @applies(Told)
-    def tell(self, event: Told) -> None:
-        self.phase, self.why = Phase.RUNNING, ""
-        self.told += event.count
-        self.chain = chained(self.chain, event.outcomes)
-
-    @applies(Superseded)
-    def supersede(self, event: Superseded) -> None:
-        self.next = Beginning(event.version, event.arguments, event.digest)
-
-    @applies(Committed)
-    def commit(self, _: Committed) -> None:
-        self.committed = True
-
-    @applies(Signalled)
-    def signal(self, event: Signalled) -> None:
-        self.phase = Phase.RUNNING
-        self.signalled += 1
-        self.signals.append(PendingSignal(self.signalled, event.name, event.value, event.about))
-
-    @applies(Heard)
-    def hear(self, event: Heard) -> None:
-        self.signals = [signal for signal in self.signals if signal.number != event.number]
-
-    @applies(Waits)
-    def wait(self, event: Waits) -> None:
-        self.waits = event.signals
-        self.phase = Phase.WAITING if event.rests else Phase.RUNNING
-
-    @applies(PartsPublished)
-    def publish(self, event: PartsPublished) -> None:
-        self.published += len(event.parts)
-        self.said += event.said
-
-    @applies(RunHeld)
-    def hold(self, event: RunHeld) -> None:
-        self.phase, self.why = Phase.HELD, event.why
-
-    @applies(NotUndone)
-    def leave(self, event: NotUndone) -> None:
-        self.not_undone += 1
-        self.why = "; ".join(filter(None, (self.why, f"{event.step} could not be undone: {event.why}")))
-
-    @applies(Ended)
-    def end(self, event: Ended) -> None:
-        self.phase = Phase.DONE if not event.refusal else Phase.STUCK if self.not_undone else Phase.REFUSED
-        if event.refusal:
-            self.why = "; ".join(filter(None, (str(stored_refusal(event.refusal)), self.why)))
-        else:
-            self.why = ""
-        self.result, self.refusal = event.result, event.refusal
-        self.signals, self.waits = [], ()
-
-    @property
-    def is_over(self) -> bool:
-        return self.phase in (Phase.DONE, Phase.REFUSED, Phase.STUCK)
+    step: str = ""
+    """The current step, such as ``charge`` or ``Wallet.hold``. Of several, one that has failed comes first."""
+    attempt: int = 0
+    """The current attempt of that step, from 1; between two attempts, the one that has failed."""
+    error: str = ""
+    """The last error of that step."""
+    waiting_for: tuple[str, ...] = ()
+    """The signals, runs and timer that the run waits for, for people: ``signal Approval about 'o-17'``."""
 
 
 class RunHistory(
@@ -322,6 +190,7 @@ class RunHistory(
         RunState,
         Began
         | Told
+        | Rewound
         | Committed
         | Superseded
         | Signalled
@@ -346,7 +215,7 @@ class RunHistory(
         state = self.state
         if not state.phase:
             self._begin(beginning)
-        elif state.digest != beginning.digest:
+        elif (state.next or state).digest != beginning.digest:
             raise Rejected("it was started before with other arguments: give another run another id")
         return state.is_over
 
@@ -357,46 +226,100 @@ class RunHistory(
         if not state.phase or state.is_over:
             self._begin(beginning)
             return
-        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest))
-        if not state.committed and all(signal.name for signal in state.signals):
-            self.emit(Signalled("", b"", b""))
-        self.context.note = RunNote(Phase.RUNNING, active=True)
+        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, state.next is not None))
+        if not state.committed and not _has_cancel(state.signals):
+            self.emit(Signalled("", b"", b"", self.context.now_us))
+        self._wake()
 
     @command
     def signal(self, name: str, value: bytes, about: bytes) -> None:
-        """Tells the run something. Raises ``Rejected`` if it has ended, or is to decide about something else."""
+        """Stores a signal. Raises ``Rejected`` if the run has ended, or waits for a decision about something else."""
         state = self.state
         self._check_under_way()
-        if any(waits == name and expected not in (b"", about) for waits, expected in state.waits):
+        for_next = state.next is not None
+        if not for_next and self._waits_about_others(name, about):
             raise Rejected(f"it waits for {name} about something else than this: look at it again")
-        if len(state.signals) >= _SIGNALS_MAX:
+        pending = state.next_signals if for_next else state.signals
+        if len(pending) >= _SIGNALS_MAX:
             raise Rejected(f"it has {_SIGNALS_MAX} signals that it has not looked at")
-        self.emit(Signalled(name, value, about))
-        self.context.note = RunNote(Phase.RUNNING, active=True)
+        pending_bytes = sum(len(each.name) + len(each.value) + _SIGNAL_EXTRA_BYTES for each in pending)
+        if pending and pending_bytes + len(value) > GIVEN_MAX_BYTES:
+            raise Rejected(f"its pending signals would exceed {GIVEN_MAX_BYTES} bytes: send this one again later")
+        self.emit(Signalled(name, value, about, self.context.now_us, for_next))
+        if not for_next:
+            self._wake()
 
     @command
     def cancel(self) -> None:
-        """Has the run end, and what it has done undone. Raises ``Rejected`` if it has ended, or cannot go back."""
+        """Cancels the run. Raises ``Rejected`` if it has ended or committed."""
+        state = self.state
         self._check_under_way()
-        if self.state.committed:
+        for_next = state.next is not None
+        if state.committed and not for_next:
             raise Rejected("it has made its decision, and cannot be cancelled any more")
-        if all(signal.name for signal in self.state.signals):
-            self.emit(Signalled("", b"", b""))
-        self.context.note = RunNote(Phase.RUNNING, active=True)
+        if not _has_cancel(state.next_signals if for_next else state.signals):
+            self.emit(Signalled("", b"", b"", self.context.now_us, for_next))
+        self._wake()
+
+    @command
+    def terminate(self, reason: str) -> list[str]:
+        """Ends the run without running its code. Returns the compensations that were left undone, newest first."""
+        self._check_under_way()
+        live = self._live()
+        pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
+        for step, compensation in pending[:_LISTED_MAX]:
+            self.emit(NotUndone(step, f"{compensation} did not run"))
+        why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
+        self._wake_watchers()
+        self.emit(Ended(b"", refusal_as_stored(RunTerminated(why)), terminated=True))
+        step = "" if live is None else live.activity().step[:_STEP_MAX_CHARS]
+        self.context.note = RunNote(self.state.phase, False, step, 0, storable(self.state.why))
+        listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
+        return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
+
+    @command
+    def rewind(self, began_at: int, after: bytes, keep: int, signals: tuple[PendingSignal, ...]) -> None:
+        """Drops all but ``keep`` outcomes of a held run, as ``rewinding`` has planned it for the history ``after``."""
+        state = self.state
+        self._check_under_way()
+        if state.phase != Phase.HELD:
+            raise Rejected(f"it is {state.phase}, and only a held run can be rewound")
+        if (began_at, after) != (state.began_at, state.chain):
+            raise Rejected("its history has changed meanwhile: look at it and rewind again")
+        self.emit(Rewound(keep, signals))
+        self._wake()
 
     @command
     def go_on(self) -> None:
-        """Wakes the run: a timer is due, or somebody wants a held run to be tried again."""
-        if self.state.phase and not self.state.is_over:
-            self.context.note = RunNote(Phase.RUNNING, active=True)
+        """Wakes the run: a timer is due, a child has ended, or an operator retries a held run."""
+        state = self.state
+        if state.phase == Phase.HELD and state.why.startswith(TOO_LONG):
+            self.emit(Told(0, b"", RULES, extends=True))
+        if state.phase and not state.is_over:
+            self._wake()
+
+    @command
+    def watch(self, parent: str) -> None:
+        """Wakes the run ``parent`` when this one has ended."""
+        state = self.state
+        if not state.phase or state.is_over:
+            self._send(parent, "go_on")
+        elif parent not in state.watchers and len(state.watchers) < _WATCHERS_MAX:
+            self.emit(Heard(0, parent))
 
     @query
     def status(self) -> RunStatus:
         state = self.state
-        why = state.why
-        if state.phase == Phase.HELD and not all(signal.name for signal in state.signals):
+        live = None if state.is_over else self._live()
+        if live is not None and state.phase == Phase.RUNNING:
+            now = live.activity()
+        else:
+            now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
+        why = now.why
+        if state.phase == Phase.HELD and _has_cancel(state.signals):
             why += "; it was cancelled, and hears of that once its code lets it go on"
-        return RunStatus(state.phase, why, {name: about.hex() for name, about in state.waits})
+        waits = {name: about.hex() for name, about in state.waits}
+        return RunStatus(state.phase, why, waits, now.step, now.attempt, now.error, now.waiting_for)
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
@@ -422,56 +345,89 @@ class RunHistory(
             state.said,
             tuple(state.signals),
             not state.phase or state.is_over,
+            state.rules,
+            state.extended_at,
+            state.rewinds,
         )
 
     @command
     def advance(self, to: Advance) -> bool:
-        """Stores what the body was told, and what has come of it. True: it is to go on, though it leaves memory.
+        """Stores the progress of the run. True: the run has more to do, although it leaves memory.
 
-        Raises ``Late`` where somebody else was first.
+        Raises ``Late`` if another node was first.
         """
-        state = self.state
-        if to.after != state.chain or state.is_over:
+        state, now = self.state, to.activity
+        if (to.began_at, to.after) != (state.began_at, state.chain) or state.is_over:
             raise Late("somebody else runs it")
-        if to.committed and not state.committed:
-            if not all(signal.name for signal in state.signals):
+        self._store_progress(to)
+        step = now.step[:_STEP_MAX_CHARS]
+        rests = to.phase == Phase.WAITING
+        if to.waits != state.waits or rests or (state.phase, to.phase) == (Phase.HELD, Phase.RUNNING):
+            self.emit(Waits(to.waits, rests, now.waiting_for, step, to.wake_us))
+        if to.again is not None and state.next is None:
+            # Whoever starts it again gives the arguments that it was started with.
+            self._begin(msgspec.structs.replace(to.again, digest=state.digest))
+            return True
+        if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
+            self.emit(RunHeld(now.why, step, now.attempt, now.error))
+        phase = to.phase
+        if to.result or to.refusal or to.again is not None:
+            if self._end(to):
+                return True
+            phase = state.phase
+        elif rests and any(map(self._is_awaited, state.signals)):
+            phase = Phase.RUNNING
+        if to.wake_us:
+            self.remind("go on", self.go_on(), at=_EPOCH_UTC + timedelta(microseconds=to.wake_us))
+        for child in to.children:
+            # Sent with this decision, so the wake-up cannot arrive before the run rests.
+            self._send(child, "watch", self._entity.stream)
+        why = f"waits for {', '.join(now.waiting_for)}" if rests else state.why or now.why or now.error
+        self.context.note = RunNote(phase, phase in (Phase.RUNNING, Phase.HELD), step, now.failures, storable(why))
+        return phase != to.phase and phase == Phase.RUNNING
+
+    def _store_progress(self, to: Advance) -> None:
+        state = self.state
+        if to.committed_after is not None and not state.committed:
+            if _has_cancel(state.signals):
                 raise CancelledBefore
-            self.emit(Committed())
+            self.emit(Committed(to.committed_after))
         # An outcome may be as large as an event, and has a name beside it.
-        for start in range(0, len(to.outcomes), _PIECE_BYTES):
-            end = start + _PIECE_BYTES
-            self.emit(Told(to.count if end >= len(to.outcomes) else 0, to.outcomes[start:end]))
+        for start in range(0, len(to.outcomes), PIECE_BYTES):
+            end = start + PIECE_BYTES
+            self.emit(Told(to.count if end >= len(to.outcomes) else 0, to.outcomes[start:end], RULES))
+        for start in range(0, max(len(to.attempts), len(to.compensations)), _RECORDS_PER_EVENT):
+            piece = slice(start, start + _RECORDS_PER_EVENT)
+            self.emit(Told(0, b"", RULES, to.attempts[piece], to.compensations[piece]))
         for number in to.heard:
             self.emit(Heard(number))
         if to.parts:
             for n, parts in enumerate(_in_pieces(to.parts)):
                 self.emit(PartsPublished(state.published, parts, 0 if n else to.said))
-        if to.waits != state.waits or to.phase == Phase.WAITING:
-            self.emit(Waits(to.waits, to.phase == Phase.WAITING))
-        if to.again is not None:
-            # Whoever starts it again gives the arguments that it was started with.
-            self._begin(msgspec.structs.replace(to.again, digest=state.digest))
-            return True
-        if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, to.why):
-            self.emit(RunHeld(to.why))
+
+    def _end(self, to: Advance) -> bool:
+        """Ends the run. True: its replacement has begun."""
         for step, why in to.not_undone:
             self.emit(NotUndone(step, why))
-        phase = to.phase
-        if to.result or to.refusal:
+        replacement = self.state.next
+        if replacement is None:
+            self._wake_watchers()
             self.emit(Ended(to.result, to.refusal))
-            if state.next is not None:
-                self._begin(state.next)
-                return True
-            phase = state.phase
-        elif phase == Phase.WAITING and any(map(self._is_awaited, state.signals)):
-            phase = Phase.RUNNING
-        if to.wake_us:
-            self.remind("go on", self.go_on(), at=_EPOCH_UTC + timedelta(microseconds=to.wake_us))
-        active = phase in (Phase.RUNNING, Phase.HELD)
-        self.context.note = RunNote(
-            phase, active, to.step[:_STEP_MAX_CHARS], to.tries, (to.why or state.why)[:_WHY_MAX_CHARS]
-        )
-        return phase != to.phase and phase == Phase.RUNNING
+            return False
+        refusal = to.refusal if to.again is None else refusal_as_stored(RunCancelled("the run was replaced"))
+        self.emit(Ended(to.result, refusal))
+        self._begin(replacement)
+        return True
+
+    def _waits_about_others(self, name: str, about: bytes) -> bool:
+        """True if the run waits for signals of this type, and all of them are about something else."""
+        state = self.state
+        expected = {expected for waits, expected in state.waits if waits == name}
+        if not expected or not expected.isdisjoint((b"", about)):
+            return False
+        # The stored waits are out of date if a timer or an earlier signal is about to end one of them.
+        is_due = 0 < state.wake_us <= self.context.now_us
+        return not is_due and not any(signal.name == name and signal.about in expected for signal in state.signals)
 
     def _is_awaited(self, signal: PendingSignal) -> bool:
         return not signal.name or any(
@@ -480,10 +436,23 @@ class RunHistory(
 
     def _begin(self, beginning: Beginning) -> None:
         seed = int(self.context.new_id()[:16], 16) >> 1
-        self.emit(
-            Began(beginning.version, beginning.arguments, beginning.digest, seed, self.version + 1, self.context.now_us)
-        )
+        version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
+        self.emit(Began(version, arguments, digest, seed, self.version + 1, self.context.now_us, RULES))
+        self._wake()
+
+    def _wake(self) -> None:
         self.context.note = RunNote(Phase.RUNNING, active=True)
+
+    def _wake_watchers(self) -> None:
+        for parent in self.state.watchers:
+            self._send(parent, "go_on")
+
+    def _send(self, run: str, handler: str, *args: object) -> None:
+        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[handler], args))
+
+    def _live(self) -> LiveRun | None:
+        entity = cast("Entity", self._entity)
+        return cast("LiveRun | None", entity.services.live_run(entity.stream))
 
     def _check_under_way(self) -> None:
         if not self.state.phase:
@@ -492,21 +461,19 @@ class RunHistory(
             raise Rejected(f"it has ended: it is {self.state.phase}")
 
 
-def chained(chain: bytes, outcomes: bytes) -> bytes:
-    """The digest of all outcomes up to these.
+HANDLERS: Final = entity_type_of(RunHistory).handlers
+"""The commands and queries of every run, by name."""
 
-    A count would not do: two who run the body may have told it as many, and different ones.
-    """
-    for start in range(0, len(outcomes), _PIECE_BYTES):
-        chain = blake2b(chain + outcomes[start : start + _PIECE_BYTES], digest_size=8).digest()
-    return chain
+
+def _has_cancel(signals: list[PendingSignal]) -> bool:
+    return not all(signal.name for signal in signals)
 
 
 def _in_pieces(parts: tuple[bytes, ...]) -> Iterator[tuple[bytes, ...]]:
     """Parts as they fit into events."""
     piece: list[bytes] = []
     for part in parts:
-        if piece and sum(map(len, piece)) + len(part) > _PIECE_BYTES:
+        if piece and sum(map(len, piece)) + len(part) > PIECE_BYTES:
             yield tuple(piece)
             piece = []
         piece.append(part)

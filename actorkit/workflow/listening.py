@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final, Protocol
 
 import msgspec
@@ -20,8 +21,9 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import PartsPublished, RunHistory, Situation
+from actorkit.workflow.history import HANDLERS, RunHistory, Situation
 from actorkit.workflow.parts import Part, Tail, decode_part
+from actorkit.workflow.records import PartsPublished
 
 __all__ = ["Listening"]
 
@@ -32,7 +34,6 @@ _WAIT_S: Final = 10.0
 _AGAIN_S: Final = 0.1
 _PAGE_EVENTS: Final = 1_000
 
-_handlers: Final = entity_type_of(RunHistory).handlers
 _codec: Final = entity_type_of(RunHistory).codec
 
 
@@ -68,7 +69,7 @@ class Listening:
 
     def __init__(self, region: Region, journal: Journal, remoting: Remoting) -> None:
         self._region = region
-        self._journal = journal
+        self.journal = journal
         self._remoting = remoting
         self._loop = asyncio.get_running_loop()
         self.source: ActiveRuns
@@ -80,7 +81,10 @@ class Listening:
         remoting.register(PartsTold, self._is_told)
 
     async def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
-        """Yields what the run has said from that offset on, and what it says, until it has ended."""
+        """Yields what the run has said from that offset on, and what it says, until it has ended.
+
+        A run that has not started is waited for.
+        """
         life = ""
         while True:
             told = await self._ask(str(pid), offset, life)
@@ -140,22 +144,25 @@ class Listening:
         until_s = self._loop.time() + _WAIT_S
         while True:
             something_new = self._loop.create_future()
-            self._listeners.setdefault(asked.stream, {})[something_new] = None
+            listeners = self._listeners.setdefault(asked.stream, {})
+            listeners[something_new] = None
             try:
                 told = await self._look(asked)
+                if told.parts or told.ended or told.first < asked.offset or self._loop.time() >= until_s:
+                    return told
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(until_s):
+                        await something_new
             except (CallError, JournalError):
                 return None
-            if told.parts or told.ended or told.first < asked.offset or self._loop.time() >= until_s:
-                return told
-            try:
-                async with asyncio.timeout_at(until_s):
-                    await something_new
-            except TimeoutError:
-                pass
+            finally:
+                del listeners[something_new]
+                if not listeners and self._listeners.get(asked.stream) is listeners:
+                    del self._listeners[asked.stream]
 
     async def _look(self, asked: PartsAsked) -> PartsTold:
         stream = asked.stream
-        call: Call[Situation] = Call(self._region, PersistenceId.parse(stream), _handlers["situation"], ())
+        call: Call[Situation] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
         situation = await call
         tail = self.source.tail(stream)
         stored = situation.published if tail is None else tail.first
@@ -165,7 +172,7 @@ class Listening:
         parts = await self._stored(stream, situation, offset) if offset < stored else []
         if offset + len(parts) >= stored and tail is not None and tail.first == stored:
             parts += tail.parts[offset + len(parts) - stored :]
-        ended = situation.is_over and offset + len(parts) >= situation.published
+        ended = bool(situation.began_at) and situation.is_over and offset + len(parts) >= situation.published
         return PartsTold(asked.number, offset, tuple(parts), life, ended)
 
     async def _stored(self, stream: str, situation: Situation, offset: int) -> list[bytes]:
@@ -173,7 +180,7 @@ class Listening:
         found: list[bytes] = []
         after, size = 0, 0
         while size < _PAGE_MAX_BYTES:
-            page = await self._journal.read_events(stream, after=after, limit=_PAGE_EVENTS)
+            page = await self.journal.read_events(stream, after=after, limit=_PAGE_EVENTS)
             if not page.sequences:
                 break
             after = page.sequences[-1]

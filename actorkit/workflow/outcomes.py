@@ -10,12 +10,14 @@ from typing import Final
 import msgspec
 
 from actorkit.errors import Rejected
+from actorkit.persistence.encoding import CONTENT_MAX_BYTES, check_size
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
 __all__ = [
     "CANCELLED",
     "TIME",
     "StepOutcome",
+    "checked_refusal",
     "decode_outcomes",
     "encode_outcomes",
     "refusal_as_stored",
@@ -26,6 +28,7 @@ TIME: Final = "time"
 """The name of the outcome that only says how late it is."""
 CANCELLED: Final = "cancelled"
 """The name of the outcome that somebody wants the run to end."""
+_REFUSAL_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -40,9 +43,22 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at_us: int
     """The time that the body sees from then on, in microseconds since 1970 UTC."""
     reply: bytes = b""
-    """The step's reply, as MessagePack."""
+    """The step's reply, as MessagePack. For ``TIME``: the time of the last timer that fires; empty: ``at_us``."""
     refusal: bytes = b""
     """Set: the step was refused."""
+
+    @property
+    def is_time(self) -> bool:
+        # A step may have the same name, but it also has a digest.
+        return self.name == TIME and not self.digest
+
+    @property
+    def is_cancel(self) -> bool:
+        return self.name == CANCELLED and not self.digest
+
+    @property
+    def key(self) -> str:
+        return f"{self.name}#{self.number}"
 
 
 encode_outcomes: Final = msgspec.msgpack.Encoder().encode
@@ -52,6 +68,17 @@ decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 def refusal_as_stored(refusal: Rejected) -> bytes:
     """Raises as ``encode_rejection``."""
     return encode_rejection(b"", refusal)
+
+
+def checked_refusal(refusal: Rejected) -> bytes:
+    """Encodes a rejection that user code has raised. Raises ``TypeError`` if it cannot be stored and read again."""
+    try:
+        stored = encode_rejection(b"", refusal)
+        check_size("the rejection", stored, _REFUSAL_MAX_BYTES)
+        str(stored_refusal(stored)).encode()
+    except Exception as error:
+        raise TypeError(f"{type(refusal).__name__} has no stored form: {error}") from error
+    return stored
 
 
 def stored_refusal(stored: bytes) -> Rejected:

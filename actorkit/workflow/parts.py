@@ -87,9 +87,14 @@ class Tail:
         self._later = []
         self.changed()
 
+    @property
+    def storable(self) -> int:
+        """The number of parts that no running step can take back."""
+        return self._begun if self._source else len(self.parts)
+
     def store(self) -> list[bytes]:
         """Gives all that can be stored."""
-        count = self._begun if self._source else len(self.parts)
+        count = self.storable
         stored, self.parts = self.parts[:count], self.parts[count:]
         self.first += count
         self._begun = 0

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
-from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.commands import Method
 from actorkit.persistence.encoding import Encoding, check_size
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory, RunStatus
-from actorkit.workflow.outcomes import stored_refusal
+from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
 from actorkit.workflow.parts import Part
 from actorkit.workflow.run import digest_of
+from actorkit.workflow.texts import storable
 
 __all__ = ["RunReference"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 @runtime_checkable
@@ -30,6 +28,45 @@ class Listener(Protocol):
     def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
         """Yields what the run has said from that offset on, and what it says, until it has ended."""
         ...
+
+
+@runtime_checkable
+class Rewinder(Protocol):
+    """A context in which runs can be rewound."""
+
+    async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]: ...
+
+
+class _RunCommand:
+    """A command of one run, which takes options as the command of an entity does."""
+
+    __slots__ = ("_arguments", "_method")
+
+    def __init__(self, method: Method[..., None], arguments: Callable[..., tuple[object, ...]]) -> None:
+        self._method = method
+        self._arguments = arguments
+
+    def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Self:
+        """The same command with an idempotency key or its own deadline. With a key it counts once within 24 hours."""
+        return type(self)(self._method.options(idempotency_key=idempotency_key, deadline_s=deadline_s), self._arguments)
+
+
+class RunCommand(_RunCommand, Generic[P]):
+    """``replace`` or ``cancel`` of one run."""
+
+    __slots__ = ()
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
+        return self._method(*self._arguments(*args, **kwargs))
+
+
+class SignalCommand(_RunCommand):
+    """``signal`` of one run."""
+
+    __slots__ = ()
+
+    def __call__(self, signal: object, *, about: object = None) -> Coroutine[Any, Any, None]:
+        return self._method(*self._arguments(signal, about))
 
 
 class RunReference(Generic[P, R]):
@@ -63,30 +100,37 @@ class RunReference(Generic[P, R]):
         """Starts the run, unless it has begun: durable once this has returned. True: it has ended already."""
         return self._call("start", self._beginning(*args, **kwargs))
 
-    def replace(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
-        """Begins the run anew with these arguments, as for a new question in the same conversation.
+    @property
+    def replace(self) -> RunCommand[P]:
+        """``replace(*args)`` begins the run anew with these arguments, as for a new question in the same conversation.
 
-        One that is under way is cancelled first, and what it has done undone; one that has committed ends first.
+        A run that is under way is cancelled and compensated first; one that has committed ends first. Once this has
+        returned, ``result``, ``signal`` and ``cancel`` refer to the new run.
         """
-        return self._call("replace", self._beginning(*args, **kwargs))
+        beginning: Callable[..., Beginning] = self._beginning
+
+        def arguments(*args: object, **kwargs: object) -> tuple[Beginning]:
+            return (beginning(*args, **kwargs),)
+
+        return RunCommand(self._method("replace"), arguments)
 
     def result(self) -> Coroutine[Any, Any, R]:
         """Waits until the run has ended. Raises its refusal, and ``Rejected`` where it was never started."""
         return self._result(None)
 
-    def signal(self, signal: object, *, about: object = None) -> Coroutine[Any, Any, None]:
-        """Tells the run something that it waits for, or will wait for, by ``run.wait(type(signal))``.
+    @property
+    def signal(self) -> SignalCommand:
+        """``signal(value, about=None)`` sends a value that the run takes, now or later, by ``run.wait(type(value))``.
 
         ``about`` is what the sender has decided on: where the run waits for a decision about something else by now, the
         signal is refused. Raises ``Rejected`` where the run has ended.
         """
-        kind = type(signal)
-        value, _ = Encoding(kind, f"{kind.__name__} cannot be a signal").store(signal, kind.__name__)
-        check_size(kind.__name__, value, GIVEN_MAX_BYTES)
-        return self._call("signal", kind.__name__, value, b"" if about is None else digest_of(about))
+        return SignalCommand(self._method("signal"), _signal_arguments)
 
     def parts(self, *, after: int = -1) -> AsyncIterator[Part]:
         """Yields what the run has published after that offset, and what it publishes, until it has ended.
+
+        Waits for a run that has not started.
 
         A part takes the place of all earlier ones from its offset on: so a step that was interrupted, and says
         something else now, is heard right. After a lost connection, go on with the last offset that has come.
@@ -95,30 +139,56 @@ class RunReference(Generic[P, R]):
             raise TypeError(f"{self!r} is listened to outside of entities and workflows")
         return self._target.listen(self._pid, after + 1)
 
-    def cancel(self) -> Coroutine[Any, Any, None]:
-        """Has the run end, with what it had done undone. Raises ``Rejected`` if it has ended, or has committed.
+    @property
+    def cancel(self) -> RunCommand[[]]:
+        """``cancel()`` cancels the run and compensates its steps. Raises ``Rejected`` if it has ended or committed.
 
-        One that is held stays so, and hears of this once its code lets it go on.
+        A run that a defect holds stays held, and is cancelled once its code lets it go on.
         """
-        return self._call("cancel")
+        return RunCommand(self._method("cancel"), tuple)
+
+    def terminate(self, reason: str = "") -> Coroutine[Any, Any, list[str]]:
+        """Ends the run at once, in any phase, without running its code. Its result is ``RunTerminated``.
+
+        Returns the compensations that were left undone, newest first, as ``refund for charge#1``. If there are any, the
+        run is ``stuck``. Running steps are cancelled; child runs go on. Raises ``Rejected`` if the run has ended.
+        """
+        return self._call("terminate", storable(reason))
+
+    async def rewind(self, step: str, *, force: bool = False) -> list[str]:
+        """Takes a held run back to the point before a step, and lets it go on. Returns the dropped steps.
+
+        ``step`` is ``charge#2``, or ``charge`` or ``Wallet.hold`` for the last step of that name. Its outcome and all
+        later ones are dropped, and signals among them are pending again. Raises ``Rejected`` if the run is not held or
+        has committed since; and, without ``force``, if entity commands or steps with a compensation would be dropped.
+        """
+        if not isinstance(self._target, Rewinder):
+            raise TypeError(f"{self!r} is rewound outside of entities and workflows")
+        return await self._target.rewind(self._pid, step, force=force)
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
-        """Asks for the run's phase, and the signals that it waits for."""
+        """Asks for the run's phase, its current step with attempt and last error, and what it waits for."""
         return self._call("status")
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:
         target = self._target
         if not isinstance(target, Follower):
             raise TypeError(f"{self!r} was asked for in an entity, which cannot wait: self.send(run.start(...)) it")
-        has_ended = start is None or await start
-        result, refusal = await target.follow(self._pid, has_ended=has_ended)
-        if refusal:
-            raise stored_refusal(refusal)
-        return cast("R", self._reply.decode(result))
+        return cast("R", await target.result(self._pid, cast("Call[bool] | None", start), self._reply))
+
+    def _method(self, name: str) -> Method[..., None]:
+        return Method(self._target, self._pid, HANDLERS[name], None, None)
 
     def _call(self, name: str, *args: object) -> Coroutine[Any, Any, Any]:
         # These arguments are made here, of what has been checked already.
-        return Call(self._target, self._pid, _handlers[name], args)
+        return Call(self._target, self._pid, HANDLERS[name], args)
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"
+
+
+def _signal_arguments(signal: object, about: object) -> tuple[str, bytes, bytes]:
+    kind = type(signal)
+    value, _ = Encoding(kind, f"{kind.__name__} cannot be a signal").store(signal, kind.__name__)
+    check_size(kind.__name__, value, GIVEN_MAX_BYTES)
+    return kind.__name__, value, b"" if about is None else digest_of(about)

@@ -6,6 +6,7 @@ from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
+from reprlib import Repr
 from typing import Any, Final, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 
 import msgspec
@@ -16,8 +17,9 @@ from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.meaning import canonical
-from actorkit.workflow.execution import Again, Execution, Wait
+from actorkit.workflow.execution import Again, Execution
 from actorkit.workflow.parts import encode_part
+from actorkit.workflow.work import Wait
 
 __all__ = ["Run", "digest_of"]
 
@@ -28,6 +30,9 @@ T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SHORT: Final = Repr()
+_SHORT.maxstring = _SHORT.maxother = 100
+_shown: Final = _SHORT.repr
 
 
 class Undo(Protocol[T_contra]):
@@ -97,7 +102,8 @@ class Run:
 
         ``undo`` is a call, or a method or ``@step`` function that takes the step's result. Undos run after everything
         else, the newest first; one that is refused does not keep the others from running. A step whose result nobody
-        got, since its time was up, is undone also if the run succeeds.
+        got, since its time was up, is undone also if the run succeeds. If ``call`` awaits another run, ``undo`` gets
+        that run's result, and does not run if that run was rejected or cancelled.
         """
         return self._execution.do(call, undo)
 
@@ -105,10 +111,10 @@ class Run:
         """Waits for a signal of this type, which somebody sends with ``signal(...)``: for ever, unless given a timeout.
 
         ``about`` binds it to what is decided: a signal counts only if it is sent about an equal value. It is shown in
-        the run's ``status()``.
+        the run's ``status()``. A wait that is cancelled or times out consumes no signal.
         """
         name = f"signal {signal.__name__}"
-        wait = Wait(signal.__name__, b"" if about is None else digest_of(about))
+        wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
         reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
         return cast("T", await self._execution.begin_step(name, wait.about, wait, reply).future)
 

@@ -17,17 +17,20 @@ import structlog
 from actorkit._util.clock import Clock
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Append, Store
+from actorkit.journal.protocols import Append, NewEvent, Store
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
-from actorkit.workflow.drive import AGAIN_S, Drive, DriveServices
+from actorkit.workflow.drive import AGAIN_S, Drive
 from actorkit.workflow.ends import Ends
-from actorkit.workflow.history import Began, Ended, Phase, RunHistory, Signalled
+from actorkit.workflow.history import HANDLERS, RunHistory
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Tail
+from actorkit.workflow.records import Began, Ended, Phase, Rewound, Signalled, Superseded
+from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.texts import storable
 
 __all__ = ["Runner"]
 
@@ -37,7 +40,6 @@ _PAGE: Final = 1_000
 _LOOK_AROUND_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
 _codec: Final = entity_type_of(RunHistory).codec
-_handlers: Final = entity_type_of(RunHistory).handlers
 
 
 class Runner:
@@ -69,13 +71,16 @@ class Runner:
             ends=ends,
             clock=clock,
             settings=settings,
-            functions=asyncio.Semaphore(settings.functions_max),
+            slots=Slots(settings.functions_max),
             begin_function=lambda _, call: call.begin(),
             begin_task=self.begin_task,
             take_up_again=self.take_up_again,
+            set_idle=self._set_idle,
             left=self.left,
         )
         self._drives: dict[str, Drive] = {}
+        self._idle: set[str] = set()
+        """The runs in memory that only wait for other runs."""
         self._unread: dict[int, None] = {}
         """Shards whose active runs have not been looked for."""
         self._has_unread = asyncio.Event()
@@ -100,7 +105,7 @@ class Runner:
         """Leaves all runs as they are; whoever serves their shards next goes on with them."""
         self._closed = True
         for drive in list(self._drives.values()):
-            drive.close()
+            drive.close(cancel=False)
 
     async def close(self) -> None:
         """Drops all runs, and ends what still runs for them."""
@@ -125,9 +130,23 @@ class Runner:
         """The number of runs in memory, for metrics."""
         return len(self._drives)
 
-    def tell(self, pid: PersistenceId, command: str) -> asyncio.Future[Any]:
+    def tell(self, pid: PersistenceId, command: str, *args: object) -> asyncio.Future[Any]:
         """Calls a command or query of a run, of whose workflow this program need not know."""
-        return self.region.begin(Call(self.region, pid, _handlers[command], ()))
+        return self.region.begin(Call(self.region, pid, HANDLERS[command], args))
+
+    async def terminate(self, pid: PersistenceId, reason: str = "") -> list[str]:
+        """The same as ``RunReference.terminate``, for a program that need not know the workflow."""
+        undone: list[str] = await self.tell(pid, "terminate", storable(reason))
+        return undone
+
+    async def rewind(self, pid: PersistenceId, step: str, *, force: bool = False) -> list[str]:
+        """The same as ``RunReference.rewind``, for a program that need not know the workflow."""
+        return await self.ends.rewind(pid, step, force=force)
+
+    def live_run(self, stream: str) -> Drive | None:
+        """The run, if it is being executed here."""
+        drive = self._drives.get(stream)
+        return drive if drive is not None and drive.is_live else None
 
     # ------------------------------------------------------------------------------------------------ what is to go on
 
@@ -153,23 +172,27 @@ class Runner:
         """Acts on what the history of a run has stored: its end, a signal, or that it is to go on."""
         note, stream = append.run, append.stream
         assert note is not None
-        began: Began | None = None
-        is_signalled = False
-        for event in append.events:
-            if event.type == Ended.event_name:
-                ending: Ended = _codec.decode(event.type, event.version, event.payload)
-                self.ends.ended(stream, ending.result, ending.refusal)
-            elif event.type == Signalled.event_name:
-                is_signalled = True
-            elif event.type == Began.event_name and append.expected == 0:
-                began = _codec.decode(event.type, event.version, event.payload)
+        events = {event.type: event for event in append.events}
         drive = self._drives.get(stream)
-        if drive is not None:
+        if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
+            self.ends.superseded(stream)
+        if (event := events.get(Ended.event_name)) is not None:
+            ending: Ended = _decoded(event)
+            self.ends.ended(stream, ending.result, ending.refusal, is_replaced=Began.event_name in events)
+            self.listening.changed(stream)
+            if ending.terminated and drive is not None:
+                drive.close()
+                return
+        if drive is None:
+            if note.phase == Phase.RUNNING:
+                event = events.get(Began.event_name)
+                self.take_up(stream, _decoded(event) if event is not None and append.expected == 0 else None)
+        elif Rewound.event_name in events:
+            drive.start_over()
+        else:
             drive.is_wanted = note.phase == Phase.RUNNING
-            if is_signalled:
+            if Signalled.event_name in events:
                 drive.signalled()
-        elif note.phase == Phase.RUNNING:
-            self.take_up(stream, began)
 
     def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
         """Goes on with a run, unless it is under way; from ``began`` if nothing else has happened yet."""
@@ -181,7 +204,7 @@ class Runner:
                 # It is being handed off, which may yet come to nothing, or its epoch is raised.
                 self.take_up_again(stream, AGAIN_S, hears_after)
             return
-        if len(self._drives) >= self.settings.runs_max:
+        if self._is_full:
             # It stands in the journal as active, where it is found when there is room.
             self._look_for_runs(shard)
             return
@@ -211,8 +234,21 @@ class Runner:
     def left(self, stream: str) -> None:
         """Frees the place of a run that is not under way here any more."""
         self._drives.pop(stream, None)
-        if len(self._drives) < self.settings.runs_max:
+        self._idle.discard(stream)
+        if not self._is_full:
             self._has_room.set()
+
+    def _set_idle(self, stream: str, is_idle: bool) -> None:
+        if not is_idle:
+            self._idle.discard(stream)
+            return
+        self._idle.add(stream)
+        if not self._is_full:
+            self._has_room.set()
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._drives) - len(self._idle) >= self.settings.runs_max
 
     async def _take_up_active(self) -> None:
         """Looks for runs in the shards that have come here, as far as there is room for them."""
@@ -237,6 +273,10 @@ class Runner:
                 after = streams[-1]
 
     async def _wait_for_room(self) -> None:
-        while len(self._drives) >= self.settings.runs_max:
+        while self._is_full:
             self._has_room.clear()
             await self._has_room.wait()
+
+
+def _decoded(event: NewEvent) -> Any:
+    return _codec.decode(event.type, event.version, event.payload)

@@ -12,7 +12,7 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     runs_max: int = 10_000
     """Runs under way here at the same time; others wait in the journal. About 20 KiB each. Runs that only wait for a
-    signal or a far time are not under way, and take no memory."""
+    signal, a far time or other runs do not count."""
 
     functions_max: int = 1_000
     """Functions marked with ``@step`` that run here at the same time; others wait."""
@@ -27,8 +27,10 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The most that passes between two attempts."""
 
     linger_s: float = 5.0
-    """A run that waits for a time further away than this leaves memory until then."""
+    """A run that waits for a time further away than this leaves memory until then. A run that waits for other
+    runs leaves memory after this time for each of them."""
 
     outcomes_max: int = 100_000
     """Outcomes in the history of one run: with more of them it is held. Each is told again when the run is taken up
-    after an interruption, at about 20 µs; ``run.again`` begins a new history."""
+    after an interruption, at about 20 µs; ``run.again`` begins a new history. Retrying a run that is held for its
+    length allows as many outcomes again."""

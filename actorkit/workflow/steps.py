@@ -10,8 +10,9 @@ from typing import Any, Final, Generic, ParamSpec, TypeVar, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
-from actorkit.workflow.execution import FunctionCall, current_execution
+from actorkit.workflow.execution import current_execution
 from actorkit.workflow.parts import encode_part
+from actorkit.workflow.work import FunctionCall
 
 __all__ = ["StepFunction", "publish", "publisher", "step", "step_key", "under_key", "visible_names"]
 
@@ -80,8 +81,9 @@ def step(
 
     ``raise Rejected`` ends it with a refusal. After any other error it is tried again, after 20 ms at first and up to
     30 s later, for ever; or ``attempts`` times, and then it is refused with ``StepFailed``, though it may have
-    happened. ``timeout_s`` limits one attempt. Its arguments and its result are stored, so they are declared and
-    encodable, as a command's are. ``name`` keeps its outcomes known where the function is renamed.
+    happened. Attempts count across restarts. When the workflow stops waiting for the step, the attempt is cancelled.
+    ``timeout_s`` limits one attempt. Its arguments and its result are stored, so they are declared and encodable, as a
+    command's are. ``name`` keeps its outcomes known where the function is renamed.
     """
     if function is not None:
         return StepFunction(function, name=name, attempts=attempts, timeout_s=timeout_s)

@@ -18,6 +18,7 @@ from actorkit.errors import (
     RecoveryFailed,
     Rejected,
     RunCancelled,
+    RunTerminated,
     StepFailed,
     Unavailable,
     UndecodableMessage,
@@ -46,7 +47,11 @@ FACTS = st.dictionaries(TEXT, PLAIN | st.lists(PLAIN, max_size=3) | st.dictionar
 COUNT = st.integers(0, 2**63 - 1)
 ERRORS: st.SearchStrategy[CallError] = st.one_of(
     st.builds(lambda cls, reason, facts: cls(reason, **facts), st.sampled_from([Rejected, Full]), TEXT, FACTS),
-    st.builds(lambda cls, why: cls(why), st.sampled_from([IdempotencyKeyReused, RunCancelled, StepFailed]), TEXT),
+    st.builds(
+        lambda cls, why: cls(why),
+        st.sampled_from([IdempotencyKeyReused, RunCancelled, RunTerminated, StepFailed]),
+        TEXT,
+    ),
     st.builds(lambda what, n, s: Overloaded(what, limit=n, retry_after_s=s), TEXT, COUNT, st.floats(0, 1e6)),
     st.builds(
         lambda cls, target, why: cls(target, why),
@@ -116,7 +121,7 @@ def every_error(cls: type[CallError] = CallError) -> list[type[CallError]]:
 
 def test_no_way_in_which_a_call_can_end_was_forgotten() -> None:
     tried = {Rejected, IdempotencyKeyReused, RunCancelled, StepFailed, Overloaded, Unavailable, HandlerFailed}
-    assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown}
+    assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown, RunTerminated}
 
 
 def test_a_refusal_that_is_not_declared_here_arrives_as_a_plain_one() -> None:

@@ -164,7 +164,7 @@ def _undos_are_noted_afterwards() -> list[Any]:
         try:
             return await do(self, call, undo)
         except BaseException:
-            self._undos = [each for each in self._undos if each._by is not undo]
+            self.compensations.stack = [each for each in self.compensations.stack if each.by is not undo]
             raise
 
     return [patch.object(Execution, "do", done)]

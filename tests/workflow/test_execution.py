@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.errors import Rejected
-from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.execution import Execution, Returned
 from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, refusal_as_stored
@@ -18,11 +17,6 @@ from tests.workflow.plans import Plan, drawn, encoded, play
 
 BEGAN_US = 1_700_000_000_000_000
 OUTCOMES_MAX = 500
-
-
-class NoRuns:
-    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> NoReturn:
-        raise AssertionError("no run awaits another one here")
 
 
 class Place(NamedTuple):
@@ -39,7 +33,7 @@ class Told:
     """A body that is told one thing after the other."""
 
     def __init__(self, plan: Plan) -> None:
-        self.execution = Execution("play/r", BEGAN_US, NoRuns())
+        self.execution = Execution("play/r", BEGAN_US)
         arguments = play.beginning(encoded(plan)).arguments
         self.execution.run(play.body(Run(self.execution, "r", 1, 7), arguments))
         self.places = [self._place()]

@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 
 from actorkit import Run, step, workflow
-from actorkit.ids import PersistenceId
 from actorkit.workflow.execution import Execution, Returned
 from actorkit.workflow.outcomes import TIME, StepOutcome
 
@@ -39,14 +38,9 @@ async def race(run: Run) -> list[str]:
     return seen
 
 
-class NoRuns:
-    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        raise AssertionError("no run awaits another one here")
-
-
 def replayed() -> list[str]:
     """Runs the body, which is told that the runners come in by threes."""
-    execution = Execution("race-of-twelve/r", BEGAN_US, NoRuns())
+    execution = Execution("race-of-twelve/r", BEGAN_US)
     execution.run(race.body(Run(execution, "r", 1, 7), race.beginning().arguments))
     steps = {step.number: step for step in execution.open.values()}
     now_us = BEGAN_US

@@ -38,7 +38,7 @@ async def greet(run: Run, name: str) -> str:
 async def test_a_run_whose_arguments_this_release_does_not_know_is_held_and_others_go_on() -> None:
     async with ActorSystem() as system, asyncio.timeout(60):
         start = system.region.register(greet.runs).handlers["start"]
-        newer = Beginning(2, greet.signature.encode(("ann",)).replace(b"name", b"whom"), b"")
+        newer = Beginning(1, greet.signature.encode(("ann",)).replace(b"name", b"whom"), b"")
         await system.region.begin(Call(system.region, PersistenceId("greet", "g-1"), start, (newer,)))
         run = system.get(greet, "g-1")
         while (status := await run.status()).phase != "held":

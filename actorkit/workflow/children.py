@@ -1,0 +1,69 @@
+"""Child: one await of another run in a workflow function. Pure."""
+
+from __future__ import annotations
+
+from asyncio import CancelledError
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from actorkit.errors import Rejected
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call
+from actorkit.persistence.encoding import Encoding
+from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.outcomes import stored_refusal
+
+if TYPE_CHECKING:
+    from actorkit.workflow.execution import Execution
+    from actorkit.workflow.work import Step
+
+__all__ = ["Child"]
+
+
+class Child:
+    """Starts and awaits a run. If the await is cancelled, a run that this parent has started is cancelled too."""
+
+    def __init__(self, execution: Execution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool) -> None:
+        self._execution = execution
+        self._pid = pid
+        self._reply = reply
+        self._is_compensated = is_compensated
+        self._ending: tuple[bytes, bytes] | None = None
+
+    @property
+    def has_returned(self) -> bool:
+        """True if the run has ended with a result. A rejected run has compensated its own steps."""
+        return self._ending is not None and not self._ending[1]
+
+    def result(self) -> Any:
+        """The result of the run, which has ended. Raises its rejection."""
+        assert self._ending is not None
+        result, refusal = self._ending
+        if refusal:
+            raise stored_refusal(refusal)
+        return self._reply.decode(result)
+
+    async def wait(self, start: Call[bool] | None) -> Any:
+        """Starts the run if ``start`` is given, and returns its result."""
+        execution = self._execution
+        try:
+            has_ended = start is None or await start
+            self._ending = await execution.follow(self._pid, has_ended=has_ended)
+        except CancelledError:
+            started = execution.started.get(self._pid)
+            if started is not None:
+                # The cancellation must not overtake the start.
+                started.is_needed = True
+            if not execution.is_closed and (started is not None or self._is_compensated):
+                execution.loop.clean_up(self._wind_up(started))
+            raise
+        return self.result()
+
+    async def _wind_up(self, started: Step[Any] | None) -> None:
+        if started is not None:
+            if (await started.settle()).refusal:
+                return
+            # A run that has ended or committed rejects this.
+            with suppress(Rejected):
+                await Call[None](self._execution, self._pid, HANDLERS["cancel"], ())
+        self._ending = await self._execution.follow(self._pid, has_ended=False)

@@ -1,0 +1,132 @@
+"""Compensations: the calls that take steps back, as ``run.do`` registers them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, cast
+
+from actorkit.errors import Rejected, StepFailed
+from actorkit.persistence.calls import Call
+from actorkit.persistence.commands import Method
+from actorkit.workflow.texts import storable
+from actorkit.workflow.work import Step, Wait
+
+if TYPE_CHECKING:
+    from actorkit.workflow.children import Child
+
+__all__ = ["Compensation", "Compensations"]
+
+
+class Compensation:
+    """The call to make if a step may have happened and the run does not keep its result."""
+
+    __slots__ = ("_call", "by", "child", "step", "taken")
+
+    def __init__(self, by: Any) -> None:
+        self.by = by
+        self._call = cast("Coroutine[Any, Any, object]", by) if isinstance(by, Coroutine) else None
+        self.step: Step[Any] | None = None
+        """Known once the step has begun."""
+        self.child: Child | None = None
+        """Set if the step is the beginning of an awaited child run."""
+        self.taken = False
+        """True once the function has the result."""
+
+    @property
+    def needs_result(self) -> bool:
+        return self._call is None
+
+    @property
+    def name(self) -> str:
+        """The name for people: ``Wallet/ann.cancel`` or ``refund``."""
+        by: Any = self.by
+        if isinstance(by, Method):
+            _, handler, _, entity = repr(cast("object", by))[1:-1].split(" ", 3)
+            return f"{entity}.{handler}"
+        if isinstance(by, Call):
+            return f"{by.pid}.{by.handler.name}"
+        frame = getattr(by, "cr_frame", None)
+        if frame is not None and frame.f_code.co_qualname == "StepFunction.__call__":
+            by = frame.f_locals["self"]
+        return storable(str(getattr(by, "__name__", "a compensation")))
+
+    async def call(self) -> Coroutine[Any, Any, object] | None:
+        """Waits until it is known whether the step may have happened. Returns the call to make, if so.
+
+        Raises ``StepFailed`` if the call needs a result and the step has none.
+        """
+        step, child = self.step, self.child
+        if step is None or (isinstance(step.work, Wait) and step.is_abandoned and step.outcome is None):
+            return None
+        outcome = await step.settle()
+        if step.surely_refused or (child is not None and not child.has_returned):
+            return None
+        if self._call is not None:
+            return self._call
+        if child is None and outcome.refusal:
+            raise StepFailed("it has failed as often as it may, and may have happened all the same")
+        return cast("Coroutine[Any, Any, object]", self.by(step.value if child is None else child.result()))
+
+    def drop(self) -> None:
+        if self._call is not None:
+            self._call.close()
+
+
+class Compensations:
+    """The compensations of one run, oldest first."""
+
+    def __init__(self) -> None:
+        self.stack: list[Compensation] = []
+        self.pending: dict[str, str] = {}
+        """The names of the compensations whose step has begun and may have happened, by step."""
+        self.changed: dict[str, None] = {}
+        """The steps whose entry in ``pending`` has changed since the last save."""
+        self.not_undone: list[tuple[str, str]] = []
+        """Steps whose compensation was rejected, each with the reason."""
+
+    def begun(self, compensation: Compensation, step: Step[Any]) -> None:
+        """Binds a compensation to its step."""
+        compensation.step = step
+        # An entity command cannot be called back, so its compensation waits for the answer and never overtakes it.
+        step.is_needed = compensation.needs_result or step.is_command
+        self.pending[step.key] = compensation.name
+        self.changed[step.key] = None
+
+    def needless(self, step: Step[Any] | None) -> None:
+        """Notes that a step has nothing to take back."""
+        if step is not None and self.pending.pop(step.key, None) is not None:
+            self.changed[step.key] = None
+
+    def keep_taken(self) -> None:
+        """Drops the compensations of all steps whose result the function has."""
+        for compensation in self.stack:
+            if compensation.taken:
+                compensation.drop()
+                self.needless(compensation.step)
+        self.stack = [compensation for compensation in self.stack if not compensation.taken]
+
+    async def run(self, *, of_taken: bool) -> None:
+        """Runs the compensations, newest first; ``of_taken``: also those of steps whose result the function has."""
+        while self.stack:
+            compensation = self.stack[-1]
+            step = compensation.step
+            try:
+                call = await compensation.call() if of_taken or not compensation.taken else None
+                if call is not None:
+                    await call
+            except Rejected as refusal:
+                assert step is not None
+                self.not_undone.append((step.key, storable(str(refusal))))
+            # A compensation may have added or dropped others.
+            if self.stack and self.stack[-1] is compensation:
+                self.stack.pop()
+            elif compensation in self.stack:
+                self.stack.remove(compensation)
+            compensation.drop()
+            self.needless(step)
+
+    def drop(self) -> None:
+        """Forgets all compensations; the run leaves memory."""
+        for compensation in self.stack:
+            compensation.drop()
+        self.stack = []

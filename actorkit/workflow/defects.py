@@ -1,0 +1,72 @@
+"""Finds out whether a step in an ``except`` or ``finally`` block lies on the way out of a defect.
+
+A defect holds the run with nothing undone, and the fixed code continues from the history. A cleanup step that ran on
+the way out would undo something, and the fixed code would not ask for it at that point. But Python cannot say whether
+an error will be caught further up. So the run is replayed into a throw-away execution, in which the cleanup steps
+return at once. If the same error then ends the function, the steps do not run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+from actorkit.workflow.execution import Execution, Failed, Unfit, leaves
+from actorkit.workflow.reading import HistoryReader, replay
+from actorkit.workflow.records import Began
+
+__all__ = ["escaping_defect"]
+
+_CLEANUPS_MAX: Final = 100
+
+
+class _Unknown:
+    """Stands for the result of a step. Code that depends on the result fails with another error."""
+
+    def _unknown(self, *_: object) -> NoReturn:
+        raise LookupError("the result is unknown")
+
+    __bool__ = __eq__ = __ne__ = __hash__ = _unknown  # pyright: ignore[reportAssignmentType]
+
+
+async def escaping_defect(
+    read: Callable[[], HistoryReader], start: Callable[[Began, bool], Execution]
+) -> BaseException | None:
+    """The error that will hold the run whatever its open cleanup steps return, if there is one."""
+    error: BaseException | None = None
+    # No object can notice ``is None``, so that result gets a trial of its own.
+    for result in (_Unknown(), None):
+        error = await _trial(read(), start, result)
+        if error is None:
+            break
+    return error
+
+
+async def _trial(
+    reader: HistoryReader, start: Callable[[Began, bool], Execution], result: object
+) -> BaseException | None:
+    made: list[Execution] = []
+
+    def started(began: Began, cancelled: bool) -> Execution:
+        made.append(start(began, cancelled))
+        return made[0]
+
+    try:
+        await replay(reader, started)
+        return _finish(made[0], result)
+    except Unfit:
+        return None
+    finally:
+        for execution in made:
+            execution.close()
+
+
+def _finish(execution: Execution, result: object) -> BaseException | None:
+    defect = execution.defect
+    for _ in range(_CLEANUPS_MAX):
+        for step in execution.asked():
+            if execution.ending is None and step.in_handler and not step.is_abandoned:
+                execution.suppose(step, result)
+    ending = execution.ending
+    escapes = isinstance(ending, Failed) and any(each is defect for each in leaves(ending.error))
+    return defect if escapes else None

@@ -1,0 +1,453 @@
+"""Dispatcher (a shell): executes the steps of one run, retries them, and stops those that the run has abandoned."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final
+
+import structlog
+
+from actorkit._util.backoff import backoff_s
+from actorkit.errors import IdempotencyKeyReused, Rejected, StepFailed
+from actorkit.ids import Trace
+from actorkit.persistence.calls import Call
+from actorkit.workflow.history import Activity
+from actorkit.workflow.outcomes import StepOutcome, checked_refusal, refusal_as_stored
+from actorkit.workflow.parts import Tail
+from actorkit.workflow.records import Attempts
+from actorkit.workflow.saving import UNSAVED_MAX, Saver
+from actorkit.workflow.services import DriveServices
+from actorkit.workflow.steps import publisher, under_key
+from actorkit.workflow.texts import error_text, storable
+from actorkit.workflow.work import ChildWait, FunctionCall, Step, Wait
+
+__all__ = ["Dispatcher"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+_UNSTORED_MAX: Final = 128
+"""Outcomes that are not stored, on their way or not: beyond that no step begins."""
+_SHOWN_FAILURES: Final = 3
+"""From this many failures on, a step is logged and shown in the table of runs."""
+_RECORDED_FAILURES: Final = 100
+"""Of a step without a limit of attempts, the history has this many failures, and then every hundredth."""
+_ABANDONED: Final = refusal_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
+
+
+class _Job:
+    """One step, from the time when the function asks for it until it has an outcome."""
+
+    __slots__ = (
+        "attempt",
+        "error",
+        "failed",
+        "has_slot",
+        "interrupted",
+        "is_replayed",
+        "is_stopped",
+        "reply",
+        "step",
+        "task",
+        "timer",
+    )
+
+    def __init__(self, step: Step[Any], *, is_replayed: bool) -> None:
+        self.step = step
+        self.is_replayed = is_replayed
+        """True if an earlier drive has asked for the step too."""
+        self.failed = 0
+        self.interrupted = 0
+        self.attempt = 1
+        self.error = ""
+        self.is_stopped = False
+        """True once no attempt may start any more."""
+        self.has_slot = False
+        self.task: asyncio.Task[None] | None = None
+        self.timer: asyncio.TimerHandle | None = None
+        self.reply: tuple[object] | BaseException | None = None
+        """What the task has returned or raised."""
+
+    @property
+    def limit(self) -> int | None:
+        work = self.step.work
+        return work.attempts if isinstance(work, FunctionCall) else None
+
+    @property
+    def spent(self) -> int:
+        """The attempts that count against the limit. One interruption is free: an ordinary restart fails no step."""
+        return self.failed + max(self.interrupted - 1, 0)
+
+    def record(self, *, running: bool) -> Attempts:
+        return Attempts(self.step.key, self.failed, self.interrupted, running, self.error)
+
+
+class Dispatcher:
+    """The steps of one run that have no outcome, other than waits for signals."""
+
+    def __init__(self, services: DriveServices, stream: str, driver: tuple[int, int], saver: Saver, tail: Tail) -> None:
+        self._services = services
+        self._stream = stream
+        self._driver = driver
+        self._saver = saver
+        self._tail = tail
+        self.changed: Callable[[], None] = _nothing
+        """Called when there is a new outcome, something to save or a reason to hold the run, or the shard is lost."""
+        self.outcomes: deque[StepOutcome] = deque()
+        """Outcomes that the function has not been told."""
+        self.why_held = ""
+        self.surely_new = 0
+        """Steps that are asked for after this many outcomes have surely not begun before."""
+        self.children: dict[Step[Any], str] = {}
+        """The steps that do nothing but wait for another run, with its stream."""
+        self._jobs: dict[Step[Any], _Job] = {}
+        self._notable: dict[_Job, None] = {}
+        """Jobs that have failed, or that go on although they are abandoned."""
+        self._gated: deque[_Job] = deque()
+        """Jobs that rest on what is not stored yet, in the order in which that is stored."""
+        self._dropped: dict[str, bytes] = {}
+        self._is_halted = False
+
+    @property
+    def is_busy(self) -> bool:
+        """True if there is more to do than to wait for other runs."""
+        return len(self._jobs) > len(self.children)
+
+    @property
+    def has_gated(self) -> bool:
+        return bool(self._gated)
+
+    @property
+    def is_lost(self) -> bool:
+        """True if another node may have gone on with the run, or is about to."""
+        shard = self._services.region.shards[self._driver[0]]
+        return not shard.epoch or shard.draining or shard.tenure != self._driver[1]
+
+    def activity(self) -> Activity | None:
+        """Describes the step that people most need to know of; ``None``: there is no step."""
+        job = next(iter(self._notable or self._jobs.values()), None)
+        if job is None:
+            return None
+        step, why = job.step, ""
+        if step.is_abandoned and step.is_needed:
+            why = storable(f"{step.key} was abandoned, and goes on because its compensation needs its result")
+        elif step.is_abandoned:
+            why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
+        return Activity(storable(step.label), job.attempt, job.error, why, failures=job.failed)
+
+    # ------------------------------------------------------------------------------------------- asked by the drive
+
+    def resume(
+        self, steps: Iterable[Step[Any]], told: int, attempts: dict[str, Attempts], dropped: dict[str, bytes]
+    ) -> None:
+        """Takes the steps that are open after a replay."""
+        self._dropped = dropped
+        self.surely_new = told + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
+        for job in self._add(steps, is_replayed=True):
+            record = attempts.get(job.step.key)
+            if record is None:
+                # A first attempt is not recorded, so it may have been under way.
+                job.interrupted = 1
+                continue
+            job.failed, job.interrupted, job.error = record.failed, record.interrupted + record.running, record.error
+            job.attempt = job.spent + 1
+            if job.failed:
+                self._notable[job] = None
+
+    def add(self, steps: Iterable[Step[Any]]) -> None:
+        """Takes steps that the function has just asked for. ``begin`` starts them."""
+        for _ in self._add(steps, is_replayed=False):
+            pass
+
+    def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[_Job]:
+        for step in steps:
+            if not isinstance(step.work, Wait):
+                job = self._jobs[step] = _Job(step, is_replayed=is_replayed)
+                self._gated.append(job)
+                yield job
+
+    def begin(self, told: int) -> None:
+        """Starts the steps that rest on nothing that could still be lost."""
+        saver, gated = self._saver, self._gated
+        while gated:
+            job = gated[0]
+            step = job.step
+            if not job.is_stopped and (
+                told - saver.stored > _UNSTORED_MAX
+                or step.rests_on > saver.stored
+                or (step.committed and not saver.commit_is_stored)
+            ):
+                return
+            gated.popleft()
+            self._start(job)
+
+    def abandon(self, step: Step[Any]) -> None:
+        """Stops a step that the function does not wait for any more, unless a cleanup needs its outcome."""
+        job = self._jobs.get(step)
+        if job is None:
+            return
+        if step.is_needed:
+            self._notable[job] = None
+        else:
+            self._stop(job)
+
+    def stop_all(self) -> bool:
+        """Stops all steps; the function has ended. True: none is running any more."""
+        for job in list(self._jobs.values()):
+            self._stop(job)
+        return not self._jobs
+
+    def halt(self) -> None:
+        """Starts nothing any more; the run is held. That does not count against the attempts of its steps."""
+        self._is_halted = True
+        for job in self._jobs.values():
+            if job.limit is not None:
+                self._saver.add_attempts(job.record(running=False))
+
+    def close(self, *, cancel: bool) -> None:
+        """Forgets all steps. ``cancel``: running functions are cancelled, since they may start again elsewhere."""
+        self._is_halted, self.changed = True, _nothing
+        jobs, self._jobs = self._jobs, {}
+        for job in jobs.values():
+            job.is_stopped = True
+        for job in jobs.values():
+            if job.timer is not None:
+                job.timer.cancel()
+            if job.task is None:
+                self._release(job)
+            elif cancel:
+                job.task.cancel()
+        for held in (self._gated, self._notable, self.children):
+            held.clear()
+
+    # -------------------------------------------------------------------------------------------------- all attempts
+
+    def _start(self, job: _Job) -> None:
+        job.timer = None
+        work = job.step.work
+        if job.is_stopped or self._is_halted:
+            return
+        if job.limit is not None and job.spent >= job.limit:
+            self._give_up(job)
+            return
+        job.attempt = job.spent + 1
+        if isinstance(work, Call):
+            self._call(job, work)
+        elif isinstance(work, ChildWait):
+            if not work.has_ended and not job.is_replayed:
+                self.children[job.step] = str(work.pid)
+            self._begin_task(job)
+        else:
+            self._services.slots.request(partial(self._take_slot, job))
+
+    def _start_again(self, job: _Job) -> None:
+        self._start(job)
+        self.changed()
+
+    def _failed(self, job: _Job, error: str) -> None:
+        """Retries a step later: a technical failure is no outcome."""
+        job.failed, job.error = job.failed + 1, error
+        self._notable[job] = None
+        if job.limit is not None and job.spent >= job.limit:
+            self._give_up(job)
+            return
+        self._tail.ended(job.step.key, again=True)
+        if job.limit is not None or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
+            self._saver.add_attempts(job.record(running=False))
+        if job.limit is not None or job.failed >= _SHOWN_FAILURES:
+            self._saver.is_wanted = True
+        if job.failed >= _SHOWN_FAILURES:
+            _log.warning("workflow.step_retried", run=self._stream, step=job.step.key, tries=job.failed, why=error)
+        settings = self._services.settings
+        delay_s = backoff_s(job.failed, settings.retry_first_s, settings.retry_max_s)
+        job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
+
+    def _give_up(self, job: _Job) -> None:
+        why = f"{job.step.name} has failed {job.failed} times, at last with {job.error}"
+        if job.interrupted > 1:
+            failures = f", and has failed {job.failed} times, at last with {job.error}" if job.failed else ""
+            why = f"{job.step.name} was interrupted {job.interrupted} times, as by the end of its process{failures}"
+        _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
+        self._finish(job, refusal=refusal_as_stored(StepFailed(storable(why))))
+
+    def _stop(self, job: _Job) -> None:
+        if job.is_stopped:
+            return
+        job.is_stopped = True
+        if job.task is None:
+            self._finish(job, refusal=_ABANDONED)
+        else:
+            # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
+            self._tail.ended(job.step.key, again=False)
+            self.children.pop(job.step, None)
+            job.task.cancel()
+
+    def _finish(self, job: _Job, reply: bytes = b"", refusal: bytes = b"") -> None:
+        step = job.step
+        job.is_stopped = True
+        if job.timer is not None:
+            job.timer.cancel()
+        self._release(job)
+        del self._jobs[step]
+        self._notable.pop(job, None)
+        self.children.pop(step, None)
+        self._tail.ended(step.key, again=False)
+        now_us = self._services.clock.wall_us()
+        self.outcomes.append(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
+
+    def _hold(self, job: _Job, why: str, error: BaseException) -> None:
+        job.error = error_text(error)
+        self._notable = {job: None}
+        self._tail.ended(job.step.key, again=True)
+        self.why_held = self.why_held or why
+
+    def _key_of(self, step: Step[Any]) -> str:
+        """The same for all attempts of the step, and for no other step of any run."""
+        named = f"{self._stream}\n{self._saver.began_at}\n{step.name}\n{step.number}"
+        if self._dropped and self._dropped.get(step.key, step.digest) != step.digest:
+            # After a rewind, a step with other arguments is another step.
+            named += f"\n{step.digest.hex()}"
+        return blake2b(named.encode(), digest_size=16).hexdigest()
+
+    # ------------------------------------------------------------------------------------------------ calls of entities
+
+    def _call(self, job: _Job, asked: Call[Any]) -> None:
+        """Calls an entity. It acts once: its answer is stored there under the step's key."""
+        services, step = self._services, job.step
+        if self.is_lost or not services.region.shards[self._driver[0]].lease_is_valid():
+            # Another node may execute the run by now.
+            job.timer = services.loop.call_later(services.settings.retry_first_s, self._start_again, job)
+            return
+        is_command = step.is_command
+        key = self._key_of(step) if is_command else None
+        deadline_s = asked.deadline_s or services.settings.call_deadline_s
+        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s)
+        call.trace = Trace(self._stream, self._stream)
+        if is_command:
+            call.driver = self._driver
+            if job.failed or self._dropped or step.asked_at < self.surely_new:
+                call.attempt = 2
+        services.region.begin(call).add_done_callback(partial(self._answered, job))
+
+    def _answered(self, job: _Job, answer: asyncio.Future[Any]) -> None:
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        if job.is_stopped:
+            return
+        if error is None:
+            self._finish(job, job.step.reply.encode(answer.result()))
+        elif isinstance(error, IdempotencyKeyReused):
+            self._hold(job, f"{job.step.key} is asked with other arguments than before: {error}", error)
+        elif isinstance(error, Rejected):
+            self._finish(job, refusal=refusal_as_stored(error))
+        else:
+            self._failed(job, error_text(error))
+        self.changed()
+
+    # ------------------------------------------------------------------------------------ functions and waits for runs
+
+    def _take_slot(self, job: _Job) -> bool:
+        if job.is_stopped or self._is_halted:
+            return False
+        job.has_slot = True
+        if job.limit is not None and (job.failed or job.is_replayed):
+            # Stored first, so that an attempt that kills its process is counted.
+            self._saver.add_attempts(job.record(running=True), partial(self._begin_task, job))
+            self._services.loop.call_soon(self.changed)
+        else:
+            self._begin_task(job)
+        return True
+
+    def _release(self, job: _Job) -> None:
+        if job.has_slot:
+            job.has_slot = False
+            self._services.slots.release()
+
+    def _begin_task(self, job: _Job) -> None:
+        if not job.is_stopped and not self._is_halted:
+            job.reply = None
+            job.task = self._services.begin_task(self._attempt(job))
+            # A callback sees every end, also a cancellation before the task's first turn.
+            job.task.add_done_callback(partial(self._attempted, job))
+
+    async def _attempt(self, job: _Job) -> None:
+        work = job.step.work
+        if job.is_stopped or self.is_lost:
+            return
+        try:
+            if isinstance(work, FunctionCall):
+                job.reply = (await self._run_function(job, work),)
+            else:
+                assert isinstance(work, ChildWait)
+                job.reply = (await self._follow(job, work),)
+        except (KeyboardInterrupt, SystemExit, GeneratorExit) as error:
+            job.reply = error
+            raise
+        except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
+            job.reply = error
+
+    async def _run_function(self, job: _Job, work: FunctionCall) -> object:
+        """Runs a function with effects outside, at least once."""
+        under_key.set(partial(self._key_of, job.step))
+        publisher.set(partial(self._publish, job, job.failed))
+        function = self._services.begin_function(job.step.name, work)
+        if work.timeout_s is None:
+            return await function
+        try:
+            async with asyncio.timeout(work.timeout_s) as limit:
+                return await function
+        except TimeoutError:
+            if not limit.expired():  # pyright: ignore[reportPossiblyUnboundVariable]
+                raise
+            raise TimeoutError(f"the attempt took longer than timeout_s={work.timeout_s:g}") from None
+
+    def _publish(self, job: _Job, failed: int, part: bytes) -> None:
+        if not job.is_stopped and job.failed == failed:
+            self._tail.publish(job.step.key, part)
+
+    async def _follow(self, job: _Job, work: ChildWait) -> tuple[bytes, bytes]:
+        ends = self._services.ends
+        if job.step not in self.children:
+            # Only a run that knows that its child has not ended may leave memory: the end wakes it at once.
+            ending = await ends.ask(work.pid)
+            if ending is not None:
+                return ending
+            self.children[job.step] = str(work.pid)
+            self._services.loop.call_soon(self.changed)
+        return await ends.follow(work.pid, has_ended=False, through_replacement=True)
+
+    def _attempted(self, job: _Job, _: asyncio.Task[None]) -> None:
+        reply, job.reply, job.task = job.reply, None, None
+        self._release(job)
+        if job.step not in self._jobs:
+            return
+        self.children.pop(job.step, None)
+        if isinstance(reply, tuple | Rejected):
+            self._store(job, reply)
+        elif job.is_stopped:
+            self._finish(job, refusal=_ABANDONED)
+        elif not self._is_halted and not self.is_lost:
+            self._failed(job, error_text(reply or asyncio.CancelledError()))
+        self.changed()
+
+    def _store(self, job: _Job, reply: tuple[object] | Rejected) -> None:
+        step = job.step
+        try:
+            if isinstance(reply, Rejected):
+                stored = b"", checked_refusal(reply)
+            else:
+                stored = step.reply.store(reply[0], f"the result of {step.name}")[0], b""
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            if not job.is_stopped:
+                # The step has had its effect. Another attempt would repeat that, and fail in the same way.
+                what = "rejection" if isinstance(reply, Rejected) else "result"
+                self._hold(job, f"the {what} of {step.key} cannot be stored: {error}", error)
+                return
+            stored = b"", _ABANDONED
+        self._finish(job, *stored)
+
+
+def _nothing() -> None:
+    pass

@@ -1,0 +1,60 @@
+"""Async generators of one workflow function.
+
+Python hands a generator that is dropped before its end to the hooks of the thread. The hooks of the process's own loop
+would run its ``finally`` block outside of the run, where a step is a plain function call.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import AsyncGenerator, Callable
+from typing import Any, TypeAlias
+from weakref import ref
+
+__all__ = ["Generators"]
+
+AnyGenerator: TypeAlias = AsyncGenerator[Any, Any]
+
+
+class _Collector:
+    """Knows whether the garbage collector is running."""
+
+    is_running = False
+
+    @classmethod
+    def note(cls, phase: str, _: dict[str, int]) -> None:
+        cls.is_running = phase == "start"
+
+
+class Generators:
+    """The generators that a workflow function has started, in order."""
+
+    __slots__ = ("_started", "close")
+
+    def __init__(self) -> None:
+        self.close: Callable[[AnyGenerator], bool] | None = None
+        """Starts closing a generator, or returns False if this is no time for it. ``None``: nothing is closed."""
+        self._started: dict[int, Callable[[], AnyGenerator | None]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._started)
+
+    def started(self, generator: AnyGenerator) -> None:
+        """The ``firstiter`` hook."""
+        if _Collector.note not in gc.callbacks:
+            gc.callbacks.append(_Collector.note)
+        self._started.pop(id(generator), None)
+        self._started[id(generator)] = ref(generator)
+
+    def dropped(self, generator: AnyGenerator) -> None:
+        """The ``finalizer`` hook."""
+        if self.close is None:
+            return
+        # The collector runs at other points in a replay, so a generator that it finds is kept until the run ends.
+        if _Collector.is_running or not self.close(generator):
+            self._started[id(generator)] = lambda: generator
+
+    def take_all(self) -> list[AnyGenerator]:
+        """Returns the generators that still exist, and forgets them."""
+        started, self._started = self._started, {}
+        return [generator for get in started.values() if (generator := get()) is not None]

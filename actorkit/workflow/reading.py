@@ -1,0 +1,98 @@
+"""Reads the current history of a run from the journal, and replays it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from typing import Any, Final
+
+from actorkit.journal.protocols import Journal
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.workflow.execution import Execution, Unfit
+from actorkit.workflow.history import RunHistory, Situation
+from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
+from actorkit.workflow.records import Attempts, Began, Committed, Rewound, Told
+
+__all__ = ["HistoryReader", "replay"]
+
+_PAGE_EVENTS: Final = 1_000
+_TOLD_AT_ONCE: Final = 200
+"""Outcomes that are replayed in one turn of the loop."""
+_codec: Final = entity_type_of(RunHistory).codec
+
+
+class HistoryReader:
+    """Reads one history once. Its attributes are complete when ``outcomes`` has ended."""
+
+    def __init__(self, journal: Journal, stream: str, situation: Situation) -> None:
+        self._journal = journal
+        self._stream = stream
+        self._situation = situation
+        self.began: Began
+        """Known with the first outcome."""
+        self.attempts: dict[str, Attempts] = {}
+        self.compensations: dict[str, str] = {}
+        """Every step that ever had a compensation, with its name if it is still pending."""
+        self.dropped: dict[str, bytes] = {}
+        """The steps that a rewind has dropped, with the digest of their first arguments."""
+        self.committed_after: int | None = None
+
+    async def outcomes(self) -> AsyncGenerator[StepOutcome]:
+        """Yields the outcomes that count, in order."""
+        situation = self._situation
+        after, data, count, rewinds = situation.began_at - 1, b"", 0, situation.rewinds
+        while after < situation.version:
+            limit = min(_PAGE_EVENTS, situation.version - after)
+            page = await self._journal.read_events(self._stream, after=after, limit=limit)
+            after = page.sequences[-1]
+            for kind, payload in zip(page.kinds, page.payloads, strict=True):
+                # A command that only sends or reminds leaves a record without an event.
+                event: Any = _codec.decode(*kind, payload) if kind[0] else None
+                self._note(event)
+                if isinstance(event, Rewound):
+                    rewinds = rewinds[1:]
+                elif isinstance(event, Told):
+                    data += event.outcomes
+                    if not event.count:
+                        continue
+                    for outcome in decode_outcomes(data):
+                        if rewinds and count >= min(rewinds):
+                            self.dropped.setdefault(outcome.key, outcome.digest)
+                        else:
+                            count += 1
+                            yield outcome
+                    data = b""
+
+    def _note(self, event: object) -> None:
+        if isinstance(event, Told):
+            self.attempts.update((each.step, each) for each in event.attempts)
+            self.compensations.update(event.compensations)
+        elif isinstance(event, Began):
+            self.began = event
+        elif isinstance(event, Committed):
+            self.committed_after = event.after
+        elif isinstance(event, Rewound):
+            self.attempts.clear()
+
+
+async def replay(reader: HistoryReader, start: Callable[[Began, bool], Execution]) -> None:
+    """Gives an execution the whole history, unless it is closed meanwhile. Raises ``Unfit``.
+
+    ``start`` makes and runs the execution; its second argument says that the run was cancelled before it began.
+    """
+    outcomes = reader.outcomes()
+    try:
+        outcome = await anext(outcomes, None)
+        never_began = outcome is not None and outcome.is_cancel and not outcome.number
+        execution = start(reader.began, never_began)
+        if never_began:
+            outcome = await anext(outcomes, None)
+        while outcome is not None and not execution.is_closed:
+            if execution.ending is not None:
+                raise Unfit(f"the code has ended, and the journal has an outcome of {outcome.key}")
+            execution.tell(outcome)
+            if execution.told % _TOLD_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            outcome = await anext(outcomes, None)
+    finally:
+        await outcomes.aclose()

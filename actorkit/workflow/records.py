@@ -1,0 +1,368 @@
+"""The stored form of a run: its events, and the state that they add up to.
+
+Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
+reject unknown events, so new facts are ``added`` fields of existing events. Only ``Rewound`` is an event of its own: a
+node that ignored it would replay the dropped steps.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from actorkit.persistence.events import Event, added, field
+from actorkit.persistence.state import State, applies
+from actorkit.workflow.outcomes import stored_refusal
+
+__all__ = [
+    "PIECE_BYTES",
+    "RULES",
+    "Attempts",
+    "Began",
+    "Beginning",
+    "Committed",
+    "Ended",
+    "Heard",
+    "NotUndone",
+    "PartsPublished",
+    "PendingSignal",
+    "Phase",
+    "Rewound",
+    "RunHeld",
+    "RunState",
+    "Signalled",
+    "Superseded",
+    "Told",
+    "Waits",
+    "chained",
+]
+
+RULES: Final = 2
+"""The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
+
+1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
+   the function drops is closed outside of the run.
+2. An awaited child run is cancelled with its parent and compensated with its result. Async generators are closed in
+   the run. ``as_completed`` refuses coroutines that have no order.
+"""
+PIECE_BYTES: Final = 1 << 19
+_WHY_MAX_CHARS: Final = 10_000
+
+
+class Phase:
+    """The phases of a run, as the table of runs has them."""
+
+    RUNNING: Final = "running"
+    WAITING: Final = "waiting"
+    """The run waits for a signal or a timer, and is in no node's memory."""
+    HELD: Final = "held"
+    """The code has failed, or does not fit what has happened: it goes on with the next release, or ``retry``."""
+    DONE: Final = "done"
+    REFUSED: Final = "refused"
+    """The run was refused or cancelled, and its steps are undone."""
+    STUCK: Final = "stuck"
+    """The run was refused, and a step could not be undone: a person has to look at it."""
+
+
+class Beginning(msgspec.Struct, frozen=True):
+    """The version and the arguments that a run begins with."""
+
+    version: int
+    arguments: bytes
+    digest: bytes
+
+
+class PendingSignal(msgspec.Struct, frozen=True):
+    """A signal that the body has not heard."""
+
+    number: int
+    name: str
+    """Empty: the run is to end."""
+    value: bytes
+    about: bytes
+    at_us: int = 0
+    """The time when it was sent; 0 if the previous release stored it."""
+
+
+class Attempts(msgspec.Struct, frozen=True):
+    """The attempts of one step so far."""
+
+    step: str
+    failed: int
+    interrupted: int
+    """Attempts that a restart or a fail-over cut off."""
+    running: bool
+    """True if another attempt is about to start."""
+    error: str
+
+
+class Began(Event):
+    """A history begins."""
+
+    version: int
+    arguments: bytes
+    digest: bytes
+    seed: int
+    at: int
+    """The event's own sequence."""
+    now_us: int
+    rules: int = added(default=1)
+
+
+class Told(Event):
+    """The run has made progress: new outcomes, attempts or compensations."""
+
+    count: int
+    """The number of outcomes; 0: it has none, or their bytes continue in the next event."""
+    outcomes: bytes
+    rules: int = added(default=1)
+    """The newest rules that the writing node knows."""
+    attempts: tuple[Attempts, ...] = added(default=())
+    compensations: tuple[tuple[str, str], ...] = added(default=())
+    """Steps whose pending compensation has changed, each with its name; empty: none is pending any more."""
+    extends: bool = added(default=False)
+    """True if an operator has allowed the history to grow by ``outcomes_max`` again."""
+
+
+class Rewound(Event):
+    """An operator has dropped the newest outcomes."""
+
+    keep: int
+    """The number of outcomes that still count."""
+    signals: tuple[PendingSignal, ...]
+    """Signals among the dropped outcomes. They are pending again, under new numbers."""
+
+
+class Committed(Event):
+    """The run has committed: there is no way back."""
+
+    after: int = added(default=-1)
+    """The number of outcomes before the commit; -1: unknown."""
+
+
+class Superseded(Event):
+    """The run is to begin anew, with other arguments, when it has ended."""
+
+    version: int
+    arguments: bytes
+    digest: bytes
+    repeated: bool = added(default=False)
+    """True if it takes the place of an earlier replacement that has not begun."""
+
+
+class Signalled(Event):
+    """Somebody has sent a signal."""
+
+    name: str
+    value: bytes
+    about: bytes
+    at_us: int = added(default=0)
+    for_next: bool = added(default=False)
+    """True if the signal is for the run that replaces this one."""
+
+
+class Heard(Event):
+    """The function has consumed a signal, or (with number 0) another run has asked to be woken at the end."""
+
+    number: int
+    watcher: str = added(default="")
+
+
+class Waits(Event):
+    """The run waits for these signals."""
+
+    signals: tuple[tuple[str, bytes], ...]
+    rests: bool
+    """True if the run does nothing but wait."""
+    waiting_for: tuple[str, ...] = added(default=())
+    """The signals, runs and timer that it waits for, for people."""
+    step: str = added(default="")
+    wake_us: int = added(default=0)
+
+
+class PartsPublished(Event, name="Published"):
+    """The run has published parts before its end."""
+
+    first: int
+    """The offset of the first part."""
+    parts: tuple[bytes, ...]
+    said: int
+    """The number of parts from the body itself, which publishes them again when it is replayed."""
+
+
+class RunHeld(Event, name="Held"):
+    """The run cannot go on with this code."""
+
+    why: str
+    step: str = added(default="")
+    attempt: int = added(default=0)
+    error: str = added(default="")
+
+
+class NotUndone(Event):
+    """Something that it has done could not be undone."""
+
+    step: str
+    why: str
+
+
+class Ended(Event):
+    """The run has returned, was rejected, or was terminated."""
+
+    result: bytes
+    refusal: bytes
+    terminated: bool = added(default=False)
+
+
+class RunState(State):
+    phase: str = ""
+    why: str = ""
+    step: str = ""
+    attempt: int = 0
+    error: str = ""
+    digest: bytes = b""
+    began_at: int = 0
+    rules: int = RULES
+    told: int = 0
+    extended_at: int = 0
+    """The number of outcomes that do not count against ``outcomes_max``."""
+    chain: bytes = b""
+    rewinds: tuple[int, ...] = ()
+    """For each rewind of this history, the number of outcomes that it kept."""
+    committed: bool = False
+    signalled: int = 0
+    signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
+    waits: tuple[tuple[str, bytes], ...] = ()
+    waiting_for: tuple[str, ...] = ()
+    wake_us: int = 0
+    compensations: dict[str, str] = field(default_factory=dict[str, str])
+    watchers: list[str] = field(default_factory=list[str])
+    """Runs that have left memory while they wait for this one."""
+    not_undone: int = 0
+    published: int = 0
+    said: int = 0
+    next: Beginning | None = None
+    """The next beginning, for when the run has ended."""
+    next_signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
+    result: bytes = b""
+    refusal: bytes = b""
+
+    @applies(Began)
+    def begin(self, event: Began) -> None:
+        self._run()
+        self.began_at, self.rules, self.told, self.chain = event.at, event.rules, 0, b""
+        self.committed, self.waits, self.said = False, (), 0
+        self.digest, self.next = event.digest, None
+        self.signals, self.next_signals = self.signals + self.next_signals, []
+        self.result = self.refusal = b""
+        self.not_undone, self.extended_at, self.rewinds, self.compensations = 0, 0, (), {}
+
+    @applies(Told)
+    def tell(self, event: Told) -> None:
+        self._run()
+        # A node adds outcomes only after the whole history has replayed under its rules, so those hold from then on.
+        self.rules = min(self.rules, event.rules)
+        self.told += event.count
+        self.chain = chained(self.chain, event.outcomes)
+        for step, compensation in event.compensations:
+            if compensation:
+                self.compensations[step] = compensation
+            else:
+                self.compensations.pop(step, None)
+        if event.extends:
+            self.extended_at = self.told
+
+    @applies(Rewound)
+    def rewind(self, event: Rewound) -> None:
+        self._run()
+        self.rewinds += (event.keep,)
+        self.told, self.chain, self.waits = event.keep, chained(self.chain, b"rewound"), ()
+        restored = [
+            msgspec.structs.replace(signal, number=number)
+            for number, signal in enumerate(event.signals, self.signalled + 1)
+        ]
+        self.signalled += len(restored)
+        self.signals = restored + self.signals
+
+    @applies(Superseded)
+    def supersede(self, event: Superseded) -> None:
+        self.next, self.next_signals = Beginning(event.version, event.arguments, event.digest), []
+
+    @applies(Committed)
+    def commit(self, _: Committed) -> None:
+        self.committed = True
+
+    @applies(Signalled)
+    def signal(self, event: Signalled) -> None:
+        self.signalled += 1
+        signal = PendingSignal(self.signalled, event.name, event.value, event.about, event.at_us)
+        if event.for_next:
+            self.next_signals.append(signal)
+        else:
+            self.phase = Phase.RUNNING
+            self.signals.append(signal)
+
+    @applies(Heard)
+    def hear(self, event: Heard) -> None:
+        if event.watcher:
+            self.watchers.append(event.watcher)
+        self.signals = [signal for signal in self.signals if signal.number != event.number]
+        self.next_signals = [signal for signal in self.next_signals if signal.number != event.number]
+
+    @applies(Waits)
+    def wait(self, event: Waits) -> None:
+        self._run()
+        self.waits, self.waiting_for, self.wake_us = event.signals, event.waiting_for, event.wake_us
+        if event.rests:
+            self.phase, self.step = Phase.WAITING, event.step
+
+    @applies(PartsPublished)
+    def publish(self, event: PartsPublished) -> None:
+        self.published += len(event.parts)
+        self.said += event.said
+
+    @applies(RunHeld)
+    def hold(self, event: RunHeld) -> None:
+        self.phase, self.why, self.waiting_for = Phase.HELD, event.why, ()
+        self.step, self.attempt, self.error = event.step, event.attempt, event.error
+
+    @applies(NotUndone)
+    def leave(self, event: NotUndone) -> None:
+        earlier = self.why if self.not_undone else ""
+        self.not_undone += 1
+        if len(earlier) < _WHY_MAX_CHARS:
+            self.why = "; ".join(filter(None, (earlier, f"{event.step} could not be undone: {event.why}")))
+
+    @applies(Ended)
+    def end(self, event: Ended) -> None:
+        not_undone = self.why if self.not_undone else ""
+        self._run()
+        self.phase = Phase.DONE if not event.refusal else Phase.STUCK if self.not_undone else Phase.REFUSED
+        if event.refusal:
+            self.why = "; ".join(filter(None, (str(stored_refusal(event.refusal))[:_WHY_MAX_CHARS], not_undone)))
+        self.result, self.refusal = event.result, event.refusal
+        self.signals, self.waits, self.compensations = [], (), {}
+        if event.terminated:
+            self.next, self.next_signals = None, []
+        if self.next is None:
+            self.watchers = []
+
+    def _run(self) -> None:
+        self.phase, self.waiting_for, self.wake_us = Phase.RUNNING, (), 0
+        self.why, self.step, self.attempt, self.error = "", "", 0, ""
+
+    @property
+    def is_over(self) -> bool:
+        return self.phase in (Phase.DONE, Phase.REFUSED, Phase.STUCK)
+
+
+def chained(chain: bytes, outcomes: bytes) -> bytes:
+    """The digest of all outcomes up to these.
+
+    A count would not do: two who run the body may have told it as many, and different ones.
+    """
+    for start in range(0, len(outcomes), PIECE_BYTES):
+        chain = blake2b(chain + outcomes[start : start + PIECE_BYTES], digest_size=8).digest()
+    return chain

@@ -1,0 +1,87 @@
+"""Takes a held run back to the point before one of its steps."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.errors import ConfigurationError, Rejected
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Journal
+from actorkit.persistence.calls import Call
+from actorkit.sharding.region import Region
+from actorkit.workflow.history import HANDLERS, RunStatus, Situation
+from actorkit.workflow.outcomes import StepOutcome
+from actorkit.workflow.reading import HistoryReader
+from actorkit.workflow.records import PendingSignal, Phase
+
+__all__ = ["rewind"]
+
+_SHOWN_MAX: Final = 10
+_SIGNAL: Final = "signal "
+
+
+async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
+    """Drops the outcome of ``step`` and all later ones, and returns the dropped steps. Raises ``Rejected``."""
+    status = await Call[RunStatus](region, pid, HANDLERS["status"], ())
+    if status.phase != Phase.HELD:
+        raise Rejected(
+            f"it is {status.phase}, and only a held run can be rewound"
+            if status.phase
+            else "there is no run of this id"
+        )
+    situation = await Call[Situation](region, pid, HANDLERS["situation"], ())
+    reader = HistoryReader(journal, str(pid), situation)
+    outcomes = [outcome async for outcome in reader.outcomes()]
+    keep = _place_of(step, outcomes)
+    committed_after = reader.committed_after
+    if committed_after is not None and not 0 <= committed_after <= keep:
+        raise Rejected(f"it has committed, and cannot go back to {outcomes[keep].key}: fix its code, or terminate it")
+    dropped = [outcome for outcome in outcomes[keep:] if not outcome.is_time and not outcome.is_cancel]
+    acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
+    if acted and not force:
+        raise Rejected(
+            f"that would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects stay: "
+            "rewind to a later step, or force it"
+        )
+    signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
+    await Call[None](region, pid, HANDLERS["rewind"], (situation.began_at, situation.chain, keep, signals))
+    return [outcome.key for outcome in dropped]
+
+
+def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
+    """The index of the last outcome that has this key, name or label."""
+    steps = [(place, each) for place, each in enumerate(outcomes) if not each.is_time and not each.is_cancel]
+    for place, outcome in reversed(steps):
+        if step in (outcome.key, outcome.name, ".".join(_called(outcome))) and step:
+            return place
+    newest = _listed([outcome.key for _, outcome in reversed(steps)]) or "none"
+    raise Rejected(f"it has no finished step {step!r}; its newest steps are: {newest}")
+
+
+def _called(outcome: StepOutcome) -> tuple[str, ...]:
+    """The entity type and the handler, if the step is a call of an entity."""
+    entity_type, slash, rest = outcome.name.partition("/")
+    is_call = slash and outcome.digest and "." in rest
+    return (entity_type, rest.rpartition(".")[2]) if is_call else ()
+
+
+def _is_command(region: Region, outcome: StepOutcome) -> bool:
+    called = _called(outcome)
+    try:
+        return bool(called) and region.handler(*called).kind == "command"
+    except ConfigurationError:
+        # This program does not know the class, so the call may have been a command.
+        return True
+
+
+def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
+    """The signal or the cancellation that an outcome has consumed."""
+    if outcome.is_cancel:
+        return PendingSignal(0, "", b"", b"", outcome.at_us)
+    if outcome.name.startswith(_SIGNAL):
+        return PendingSignal(0, outcome.name.removeprefix(_SIGNAL), outcome.reply, outcome.digest, outcome.at_us)
+    return None
+
+
+def _listed(steps: list[str]) -> str:
+    return ", ".join(steps[:_SHOWN_MAX]) + (", ..." if len(steps) > _SHOWN_MAX else "")

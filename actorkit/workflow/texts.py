@@ -1,0 +1,34 @@
+"""Texts about errors, in a form that every journal can store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from traceback import extract_tb
+from typing import Final
+
+__all__ = ["error_text", "located_error_text", "storable"]
+
+_TEXT_MAX_CHARS: Final = 1_000
+_OWN_CODE: Final = str(Path(__file__).parent.parent / "_")[:-1]
+
+
+def storable(text: str) -> str:
+    """Shortens a text, and escapes NUL (PostgreSQL rejects it) and lone surrogates (UTF-8 has none)."""
+    escaped = text[:_TEXT_MAX_CHARS].encode(errors="backslashreplace").decode().replace("\0", "\\x00")
+    return escaped[:_TEXT_MAX_CHARS]
+
+
+def error_text(error: BaseException) -> str:
+    """The type and the message of an error."""
+    try:
+        message = str(error)
+    except Exception:  # noqa: BLE001 - the error's own __str__ may raise anything
+        message = ""
+    return storable(": ".join(filter(None, (type(error).__name__, message))))
+
+
+def located_error_text(error: BaseException) -> str:
+    """The same with the innermost line outside of actorkit."""
+    frames = [frame for frame in extract_tb(error.__traceback__) if not frame.filename.startswith(_OWN_CODE)]
+    where = f", at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
+    return storable(error_text(error) + where)

@@ -1,0 +1,148 @@
+"""Steps as data: the work that a workflow function asks for, and what has come of it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeAlias, TypeVar
+
+import msgspec
+
+from actorkit.errors import StepFailed
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call
+from actorkit.persistence.encoding import Encoding
+from actorkit.workflow.outcomes import StepOutcome, stored_refusal
+
+__all__ = ["ChildWait", "FunctionCall", "Step", "Wait", "Work"]
+
+T = TypeVar("T")
+
+
+class Wait(msgspec.Struct, frozen=True, gc=False):
+    """A step that ends with a signal."""
+
+    signal: str
+    about: bytes
+    """A digest of what the signal has to be about; empty: anything."""
+    shown: str = ""
+    """That value for people."""
+
+
+class FunctionCall(msgspec.Struct, frozen=True):
+    """A step that is a function outside of the body."""
+
+    begin: Callable[[], Coroutine[Any, Any, Any]]
+    attempts: int | None = None
+    timeout_s: float | None = None
+
+
+class ChildWait(msgspec.Struct, frozen=True):
+    """A step that ends when another run has ended."""
+
+    pid: PersistenceId
+    has_ended: bool
+    """True if the run has probably ended already."""
+
+
+Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | Wait
+
+
+class Step(Generic[T]):
+    """Something that the body waits for, or has stopped waiting for."""
+
+    __slots__ = (
+        "asked_at",
+        "committed",
+        "digest",
+        "future",
+        "in_handler",
+        "is_needed",
+        "name",
+        "number",
+        "outcome",
+        "reply",
+        "rests_on",
+        "settled",
+        "suspect",
+        "value",
+        "work",
+    )
+
+    def __init__(
+        self,
+        name: str,
+        number: int,
+        digest: bytes,
+        work: Work,
+        reply: Encoding,
+        future: asyncio.Future[T],
+        rests_on: int,
+    ) -> None:
+        self.name = name
+        self.number = number
+        self.digest = digest
+        self.work = work
+        self.reply = reply
+        """The encoding of its reply."""
+        self.future = future
+        """The future that the body awaits; cancelled where it does not wait any more."""
+        self.rests_on = rests_on
+        """The number of outcomes that have to be stored before the step begins."""
+        self.asked_at = 0
+        """The number of outcomes before the function asked for it."""
+        self.committed = False
+        """True if the step begins only once the run's commit is stored."""
+        self.is_needed = False
+        """True if the step goes on when the function abandons it, because a cleanup needs its outcome."""
+        self.in_handler = False
+        """True if the function asked for it in an ``except`` or ``finally`` block that an error had reached."""
+        self.suspect: object = None
+        """Set if that error may be a defect on its way out: a key for the place in the code."""
+        self.outcome: StepOutcome | None = None
+        self.value: T | None = None
+        self.settled: asyncio.Future[None] | None = None
+        """A future for awaiting an outcome that the body itself does not wait for."""
+
+    @property
+    def key(self) -> str:
+        return f"{self.name}#{self.number}"
+
+    @property
+    def label(self) -> str:
+        """The same for all runs that are at this step."""
+        work = self.work
+        return f"{work.pid.type}.{work.handler.name}" if isinstance(work, Call) else self.name
+
+    @property
+    def is_abandoned(self) -> bool:
+        """True if the function has stopped waiting for it: after a timeout, a lost race or a cancellation."""
+        return self.future.cancelled()
+
+    async def settle(self) -> StepOutcome:
+        """Waits for the outcome of a step that may have been abandoned."""
+        if self.outcome is None:
+            self.settled = self.settled or self.future.get_loop().create_future()
+            await self.settled
+        assert self.outcome is not None
+        return self.outcome
+
+    @property
+    def is_command(self) -> bool:
+        return isinstance(self.work, Call) and self.work.handler.kind == "command"
+
+    @property
+    def surely_refused(self) -> bool:
+        """True if it has not happened: one that has failed too often may have."""
+        outcome = self.outcome
+        return (
+            outcome is not None
+            and bool(outcome.refusal)
+            and not isinstance(stored_refusal(outcome.refusal), StepFailed)
+        )
+
+    def is_repeatable(self, outcome: StepOutcome) -> bool:
+        """True if the outcome comes again as it was, however often the step is begun again."""
+        if not self.is_command:
+            return False
+        return not outcome.refusal or stored_refusal(outcome.refusal).remembered
