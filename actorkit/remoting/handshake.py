@@ -45,7 +45,7 @@ __all__ = [
     "encode",
 ]
 
-PROTOCOL_VERSIONS: Final = (1, 1)
+PROTOCOL_VERSIONS: Final = (1, 2)
 """The oldest and the newest that this program speaks. A release that raises one keeps the other for one release."""
 
 NONCE_BYTES: Final = 32

@@ -89,8 +89,8 @@ class Ends(Follower):
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers that wait here, by stream."""
-        self._followed: dict[str, dict[str, None]] = {}
-        """The addresses of nodes with waiting callers, by stream."""
+        self._followed: dict[str, dict[str, int]] = {}
+        """The addresses of nodes with waiting callers, each with its protocol version, by stream."""
         remoting.register(RunFollowed, self._is_followed)
         remoting.register(RunEnded, lambda _, told: self._told(told.stream, told.result, told.refusal))
         remoting.register(RunSuperseded, lambda _, told: self._mark(told.stream))
@@ -149,15 +149,22 @@ class Ends(Follower):
     def superseded(self, stream: str) -> None:
         """Tells those who wait for a run that its replacement was stored here."""
         self._mark(stream)
-        for address in self._followed.get(stream, ()):
-            self._remoting.send(address, RunSuperseded(stream))
+        self._tell_of_replacement(stream, RunSuperseded(stream))
 
     def ended(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
         """Tells those who wait for a run that it has ended here, durably; ``is_replaced``: another one has begun."""
         self._told(stream, result, refusal, is_replaced=is_replaced)
-        message = SupersededRunEnded if is_replaced else RunEnded
-        for address in self._followed.get(stream, ()) if is_replaced else self._followed.pop(stream, ()):
-            self._remoting.send(address, message(stream, result, refusal))
+        if is_replaced:
+            self._tell_of_replacement(stream, SupersededRunEnded(stream, result, refusal))
+            return
+        for address in self._followed.pop(stream, ()):
+            self._remoting.send(address, RunEnded(stream, result, refusal))
+
+    def _tell_of_replacement(self, stream: str, message: RunSuperseded | SupersededRunEnded) -> None:
+        """Callers on nodes of protocol version 1 are not told, and wait for the replacement."""
+        for address, version in self._followed.get(stream, {}).items():
+            if version > 1:
+                self._remoting.send(address, message)
 
     def _mark(self, stream: str) -> None:
         for waiter in self._waiting.get(stream, ()):
@@ -174,7 +181,7 @@ class Ends(Follower):
         if not self._region.shard_of(stream).direct:
             return
         if len(self._followed) < _FOLLOWED_MAX:
-            self._followed.setdefault(stream, {})[peer.address] = None
+            self._followed.setdefault(stream, {})[peer.address] = peer.version
         # It may have ended before.
         self.ask(PersistenceId.parse(stream)).add_done_callback(partial(self._asked, stream))
 

@@ -91,7 +91,7 @@ def test_two_nodes_of_a_cluster_get_to_know_each_other(secret: bytes) -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"versions": (2, 3)}, RefusalReason.VERSION),
+        ({"versions": (100, 101)}, RefusalReason.VERSION),
         ({"secret": b"another secret, just as long"}, RefusalReason.SECRET),
         ({"secret": b""}, RefusalReason.SECRET),
         ({"node": NodeId("b", "life-1")}, RefusalReason.ITSELF),

@@ -36,7 +36,7 @@ async def talks(first: SocketNode, second: SocketNode, *, within_s: float = 5.0)
 
 @pytest.mark.parametrize(
     "wrong",
-    [{"secret": "another secret, just as long"}, {"secret": None}, {"versions": (2, 3)}],
+    [{"secret": "another secret, just as long"}, {"secret": None}, {"versions": (100, 101)}],
 )
 async def test_a_peer_that_does_not_belong_gets_nothing_in_either_direction(wrong: dict[str, Any]) -> None:
     victim, member, stranger = SocketNode("victim"), SocketNode("member"), SocketNode("stranger", **wrong)
