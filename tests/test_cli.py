@@ -313,6 +313,7 @@ async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, reques
         assert (await command("journal", fitting, url)).output == "it fits\n"
 
 
+@pytest.mark.slow
 async def test_a_journal_is_copied(tmp_path: Path, postgres: PostgresServer) -> None:
     places = f"sqlite:///{tmp_path}/pools.db", f"{postgres.url}&schema={postgres.new_schema()}"
     missing = (await command("journal", "copy", *places)).output

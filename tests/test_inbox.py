@@ -163,6 +163,7 @@ async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_u
     await program.until_noted("fine", "poison")
 
 
+@pytest.mark.slow
 async def test_posted_commands_that_misfit_again_when_they_are_retried_are_refused_again(program: Program) -> None:
     store = program.system.store
     for wanted, arguments, type, id in (

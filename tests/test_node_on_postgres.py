@@ -7,10 +7,13 @@ from collections import Counter
 from contextlib import AsyncExitStack, suppress
 
 import asyncpg
+import pytest
 
 from actorkit import ActorkitError, ActorSystem
 from tests.postgres import PostgresServer
 from tests.test_node_of_a_cluster import Purse
+
+pytestmark = pytest.mark.slow
 
 PURSES = 20
 

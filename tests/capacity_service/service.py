@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest import mock
 
 import aiohttp
 import jsonschema_rs
@@ -142,4 +143,6 @@ async def serving(node_settings: NodeSettings, *, token: str | None = None) -> A
         async with aiohttp.ClientSession(headers=headers) as session:
             yield Client(session, node)
     finally:
-        await node.stop()
+        # The client has closed its connections, so there are no last requests to wait for.
+        with mock.patch("examples.capacity_service.node._LAST_REQUESTS_S", 0):
+            await node.stop()

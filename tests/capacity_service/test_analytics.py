@@ -25,6 +25,8 @@ from examples.capacity_service.plots import answers, draw
 from examples.capacity_service.replay import BOOKINGS_FILE
 from tests.postgres import PostgresServer
 
+pytestmark = pytest.mark.slow
+
 CAPACITY = 12
 
 

@@ -21,6 +21,8 @@ from click.testing import CliRunner
 
 from actorkit.cli.main import main
 
+pytestmark = pytest.mark.slow
+
 PROJECT = Path(__file__).parent.parent.parent
 START_MAX_S = 60
 

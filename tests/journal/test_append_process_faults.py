@@ -21,6 +21,8 @@ from actorkit.journal.sqlite import process as sqlite_process
 from actorkit.testing.contract.journal import some_append
 from tests.journal.test_append_process import opened, patched_process, process_of, restart, sequences
 
+pytestmark = pytest.mark.slow
+
 fcntl = pytest.importorskip("fcntl", reason="platform: the append process needs POSIX signals")
 
 

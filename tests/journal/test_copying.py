@@ -74,6 +74,7 @@ async def same_logs(store: KeptStore, copy: KeptStore) -> bool:
 
 
 @pytest.mark.parametrize("moment", ["copied 1064", "copied 4000", "compared 2000"])
+@pytest.mark.slow
 async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
     source: KeptStore, urls: tuple[str, str], moment: str
 ) -> None:
@@ -93,6 +94,7 @@ async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
     await source.close()
 
 
+@pytest.mark.slow
 async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
     source: KeptStore, urls: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +123,7 @@ async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
     await source.close()
 
 
+@pytest.mark.slow
 async def test_who_writes_while_it_is_copied_is_noticed(source: KeptStore, urls: tuple[str, str]) -> None:
     copy = store_at(urls[1])
     starting: list[asyncio.Task[object]] = []

@@ -372,6 +372,7 @@ def test_memory_is_as_the_model(steps: Steps) -> None:
 
 
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
+@pytest.mark.randomized
 def test_sqlite_is_as_the_model(streams_cached_max: int) -> None:
     made = SqliteSettings(
         payload_max_bytes=PAYLOAD_MAX_BYTES, streams_cached_max=streams_cached_max, checkpoint_pages=20
@@ -387,6 +388,8 @@ def test_sqlite_is_as_the_model(streams_cached_max: int) -> None:
 
 
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
+@pytest.mark.slow
+@pytest.mark.randomized
 def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: int) -> None:
     made = PostgresSettings(payload_max_bytes=PAYLOAD_MAX_BYTES, streams_cached_max=streams_cached_max)
 
@@ -399,6 +402,8 @@ def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: 
     check()
 
 
+@pytest.mark.slow
+@pytest.mark.randomized
 def test_a_journal_that_is_copied_from_engine_to_engine_goes_on_as_the_model(postgres: PostgresServer) -> None:
     in_sqlite = SqliteSettings(payload_max_bytes=PAYLOAD_MAX_BYTES)
     in_postgres = PostgresSettings(payload_max_bytes=PAYLOAD_MAX_BYTES)

@@ -23,6 +23,8 @@ from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
 from actorkit.testing.contract.journal import MakeStore, some_append, take_shards
 from tests.postgres import PostgresServer
 
+pytestmark = pytest.mark.slow
+
 QUICK = PostgresSettings(answer_timeout_s=5.0, lock_timeout_s=1.5)
 
 

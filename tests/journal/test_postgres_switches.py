@@ -15,6 +15,8 @@ from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
 from tests.postgres import PostgresServer
 
+pytestmark = pytest.mark.slow
+
 SPEC = SharedSpec()
 FENCE = SPEC.test_an_epoch_that_another_process_was_given_fences
 HANDING_OVER = SPEC.test_nothing_is_stored_under_an_old_epoch_after_the_new_one_was_given

@@ -113,6 +113,7 @@ async def test_a_process_that_is_started_again_has_its_shards_at_once(
     assert files(file) == ["other%20again"]
 
 
+@pytest.mark.slow
 async def test_a_process_that_is_stopped_is_left_to_clocks(
     journal: SqliteJournal, file: Path, spawn: Callable[..., Process]
 ) -> None:
@@ -128,6 +129,7 @@ async def test_a_process_that_is_stopped_is_left_to_clocks(
     assert files(file) == ["me"]
 
 
+@pytest.mark.slow
 async def test_a_forked_process_is_no_member_when_its_parent_has_died(
     journal: SqliteJournal, spawn: Callable[..., Process]
 ) -> None:

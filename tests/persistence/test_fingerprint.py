@@ -312,6 +312,7 @@ def test_methods_whose_names_are_made_up_count_too(shop: Any) -> None:
     assert shop(old, asking) != shop(old, asking, '"sales"', '"no sales"')
 
 
+@pytest.mark.slow
 def test_it_is_the_same_in_every_process_whether_compiled_there_or_before(tmp_path: Path) -> None:
     package = tmp_path / "shop"
     package.mkdir()

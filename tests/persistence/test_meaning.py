@@ -394,6 +394,7 @@ print(take.digest(take.bind(({"a", "b", "c", "d"}, {}, Guest("x")), {})).hex())
 """
 
 
+@pytest.mark.slow
 def test_equal_calls_are_equal_in_every_process() -> None:
     digests = {
         subprocess.run(

@@ -13,7 +13,7 @@ from tests.processes.nodes import PROJECT
 
 RUN_MAX_S = 280
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def run(command: Sequence[str]) -> str:

@@ -10,7 +10,7 @@ import pytest
 from tests.processes.namespaces import inside, why_not
 from tests.processes.test_links import run
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.mark.skipif(why_not() != "", reason=f"platform: no network namespaces: {why_not()}")

@@ -22,6 +22,7 @@ from tests.processes.nodes import NodeProcess, Nodes, processes, until
 from tests.processes.purses import purse_of
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
     pytest.mark.timeout(300),
 ]

@@ -21,6 +21,8 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.processes.nodes import PROJECT
 
+pytestmark = pytest.mark.slow
+
 BUSY_S = 0.5
 
 OTHER = """

@@ -47,6 +47,7 @@ LATER_MAX_S = 2.0
 """Less than it takes until a killed node serves again, so that much falls due while nobody is there."""
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9"),
     pytest.mark.timeout(120 + 30 * KILLS),
 ]

@@ -12,7 +12,7 @@ import pytest
 from tests.postgres import PostgresServer
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     """One of its own, since the tables of projections have names that do not depend on a schema."""
     if request.param == "sqlite":

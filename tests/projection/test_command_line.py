@@ -9,11 +9,14 @@ import sys
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from actorkit import ActorSystem
 from tests.processes.ports import free_port
 from tests.projection.conftest import until
 from tests.projection.test_projections import Order
+
+pytestmark = pytest.mark.slow
 
 ACTORKIT = (sys.executable, "-c", "from actorkit.cli.main import main; main()", "projection")
 PIPE = asyncio.subprocess.PIPE

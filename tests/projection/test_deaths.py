@@ -8,11 +8,14 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections
 from tests.projection.node import KINDS, Counter, Kinds, Steps, Tells, Totals
+
+pytestmark = pytest.mark.slow
 
 COUNTERS = 6
 

@@ -19,6 +19,8 @@ from actorkit.projection.verifying import verify_table
 from tests.postgres import PostgresServer, running_server
 from tests.projection.node import KINDS, Kinds, Steps, Tells, Totals
 
+pytestmark = pytest.mark.slow
+
 FAULTS = 8
 
 

@@ -91,6 +91,7 @@ class Sum(Table, name="sum_of_box"):
 SWITCH = {"is_broken": False}
 
 
+@pytest.mark.slow
 async def test_what_two_processes_take_up_again_counts_once(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/boxes.db"
     settings = ProjectionSettings(events_max=4, again_s=0.5)
@@ -199,6 +200,7 @@ class Tells(AtLeastOnce, name="tells_of_boxes"):
         self.told.append(cause.id)
 
 
+@pytest.mark.slow
 async def test_nobody_waits_for_a_receiver_that_hangs_but_its_own_entity(tmp_path: Path) -> None:
     hangs = True
 
@@ -309,6 +311,7 @@ async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: P
             assert await ask(failing, "SELECT one FROM turns") == [(7,)]
 
 
+@pytest.mark.slow
 async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_are_fewer(tmp_path: Path) -> None:
     SWITCH["is_broken"] = True
     settings = ProjectionSettings(letters_max=3, again_s=0.1)

@@ -184,6 +184,7 @@ def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: 
 
 
 @pytest.mark.parametrize("keys", [1, 5, 300])
+@pytest.mark.slow
 def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:
     """10^5 updates; bounded at any time, not only in the end."""
     names = [f"Pool/availability/pool-{n:05d}" for n in range(keys)]

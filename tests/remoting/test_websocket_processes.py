@@ -9,9 +9,13 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from actorkit.remoting import Connected, Disconnected, RemotingSettings
 from tests.remoting.nodes import Note
 from tests.remoting.sockets import SocketNode, started, until
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

@@ -31,6 +31,8 @@ from tests.processes.nodes import Nodes, processes
 from tests.processes.ports import free_port
 from tests.replay.test_bookings import real_bookings
 
+pytestmark = pytest.mark.slow
+
 PROJECT = Path(__file__).parent.parent.parent
 BOOKINGS = int(os.environ.get("REPLAY_BOOKINGS", "2000"))
 KILLS = int(os.environ.get("REPLAY_KILLS", "2"))

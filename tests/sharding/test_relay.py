@@ -156,6 +156,7 @@ async def test_pauses_between_tries_have_an_end(nodes: Nodes, journal: ScriptedJ
     await hears(system, "b", ["a: 1"])
 
 
+@pytest.mark.slow
 async def test_a_receiver_that_was_away_for_long_hears_soon_after(nodes: Nodes, journal: ScriptedJournal) -> None:
     """It has not failed, so it is not tried for longer and longer each time."""
     system = await nodes.start(journal, lease_s=3600.0)

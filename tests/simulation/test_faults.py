@@ -57,6 +57,7 @@ def test_the_guarantees_say_which_kind_is_which_fault() -> None:
 
 @pytest.mark.parametrize("intensity", [0.3, 1.0])
 @pytest.mark.parametrize("kind", [kind for kind, known in CATALOGUE.items() if known.in_swarm])
+@pytest.mark.slow
 def test_each_kind_of_fault_alone_does_something_and_no_harm(kind: str, intensity: float) -> None:
     did: Counter[str] = Counter()
     for seed in range(SEEDS):
@@ -78,6 +79,7 @@ def test_each_kind_of_fault_alone_does_something_and_no_harm(kind: str, intensit
     assert did[kind] >= SEEDS
 
 
+@pytest.mark.slow
 def test_what_users_do_wrong_is_done() -> None:
     """Faults 27 to 29, which are in the workload: handlers fail, callers hang up, readers are slow; and what is sent is
     refused, cannot be handled at once, is answered."""
@@ -112,6 +114,7 @@ def assert_no_harm(capacity: Capacity) -> None:
     assert [verdict for verdict in check_linearizable(history, PoolModel()) if not verdict.ok] == []
 
 
+@pytest.mark.slow
 def test_an_io_error_on_each_single_write_does_no_harm() -> None:
     for number in itertools.count(1):
         capacity = small()
@@ -122,6 +125,7 @@ def test_an_io_error_on_each_single_write_does_no_harm() -> None:
     assert number > 30
 
 
+@pytest.mark.slow
 def test_an_io_error_on_each_single_sync_ends_the_process_and_does_no_harm() -> None:
     for number in itertools.count(1):
         capacity = small()

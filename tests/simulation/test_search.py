@@ -20,6 +20,7 @@ NAME = "tests.simulation.toy:TOY"
 
 
 @pytest.mark.parametrize("processes", [1, 3])
+@pytest.mark.slow
 def test_all_seeds_are_run_once_and_what_they_found_comes_in_their_order(processes: int) -> None:
     shown: list[int] = []
     newest: list[int] = []
@@ -40,6 +41,7 @@ def test_all_seeds_are_run_once_and_what_they_found_comes_in_their_order(process
 
 
 @pytest.mark.parametrize("processes", [1, 2])
+@pytest.mark.slow
 def test_an_interrupt_ends_it_soon_with_all_that_was_run(processes: int) -> None:
     before = signal.getsignal(signal.SIGINT)
     tally, failures, interrupted = search("tests.simulation.toy:SLOW", range(100_000), processes=processes)

@@ -12,6 +12,7 @@ import pytest
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Case, Finding, Trial
 from tests.simulation.trials import CAPACITY, Load
+from tests.tiers import slow_after
 
 PROJECT = Path(__file__).parent.parent.parent
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.json"))
@@ -29,12 +30,13 @@ def assert_nothing_found(seeds: range) -> None:
         assert not found, "\n".join([*map(str, found), f"repeat with: {CAPACITY.repeat(seed)}"])
 
 
-@pytest.mark.parametrize("number", range(TESTS))
+@pytest.mark.parametrize("number", slow_after(2, range(TESTS)))
 def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))
 
 
 @pytest.mark.parametrize("number", range(TESTS))
+@pytest.mark.long
 def test_fresh_seeds_find_nothing(number: int, sim_seed: int) -> None:
     first = sim_seed + number * SEEDS_EACH
     assert_nothing_found(range(first, first + SEEDS_EACH))
@@ -47,6 +49,7 @@ def test_what_was_found_once_is_not_found_again(path: Path) -> None:
     assert not found, "\n".join([case.found, *map(str, found)])
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_run_in_processes_with_other_hashes(sim_seed: int) -> None:
     command = [
         *(sys.executable, "-m", "actorkit.testing.simulation.command", "tests.simulation.trials:CAPACITY"),

@@ -28,11 +28,13 @@ def test_the_guarantees_name_every_switch() -> None:
 
 
 @by_name
+@pytest.mark.slow
 def test_without_a_protection_its_violation_is_found(switch: Switch, sim_seed: int) -> None:
     assert seeds_needed(switch, first=sim_seed, seeds_max=SEEDS_MAX) is not None
 
 
 @by_name
+@pytest.mark.slow
 def test_with_the_protection_the_same_plans_find_nothing(switch: Switch, sim_seed: int) -> None:
     simulation = switch.protected
     for seed in range(sim_seed, sim_seed + CONTROLS):

@@ -87,6 +87,7 @@ def in_another_process(seed: int, hash_seed: str) -> str:
     return done.stdout.rpartition("trace ")[2].strip()
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_trace_in_every_process() -> None:
     seeds = (3, 11, 29)
     here = [capacity_of(seed).world.digest for seed in seeds]

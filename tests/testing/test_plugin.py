@@ -187,6 +187,7 @@ async def test_pinned(actor_system, sim_seed):
     run_once(source, "--sim-seed=1", "--sim-runs=3").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_many_seeds_under_xdist(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_pools=POOL + "def test_it(sim_seed): pass")
     pytester.runpytest_subprocess("-n2", "--sim-runs=6").assert_outcomes(passed=6)

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 SNIPPETS = Path(__file__).parent / "snippets"
 FILES = sorted(SNIPPETS.glob("*.py"))

@@ -14,6 +14,8 @@ from actorkit.ids import shard_of
 from tests.postgres import PostgresServer
 from tests.wallet.nodes import node
 
+pytestmark = pytest.mark.slow
+
 MORTAL = "mortal"
 STEPS = 5
 """A transfer between wallets of one process takes more commits than that."""

@@ -158,6 +158,7 @@ def die(cluster: SimulatedCluster) -> None:
 
 
 @pytest.mark.parametrize(("cents", "ending"), [(30, "paid"), (101, "not enough money")])
+@pytest.mark.slow
 async def test_totals_are_exact_wherever_the_process_dies(
     simulated_cluster: SimulatedClusters, cents: int, ending: str
 ) -> None:

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from actorkit import Run, step, workflow
 from actorkit.workflow.execution import Execution, Returned
 from actorkit.workflow.outcomes import TIME, StepOutcome
@@ -56,6 +58,7 @@ def replayed() -> list[str]:
     return seen
 
 
+@pytest.mark.slow
 def test_a_race_of_twelve_steps_has_the_same_order_in_every_process() -> None:
     here = replayed()
     assert len(here) == 8
