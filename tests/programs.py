@@ -12,7 +12,8 @@ from rattler import Channel, Subdir, VirtualPackage, install, solve
 __all__ = ["directory_of"]
 
 _VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "etcd": ">=3.4"}
-_ON_DEMAND = {"etcd"}
+_VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
+_ON_DEMAND = {"etcd", "python"}
 """Only `long` tests need these, and install them when they do."""
 
 
