@@ -18,6 +18,7 @@
     │   └── EventMismatch                the journal has events that the declared ones do not fit
     ├── ConfigurationError               a setting or a URL is not usable
     │   └── InvalidId                    a text is no id of an entity or a run
+    ├── ValueTooLarge                    a value is too large or too deeply nested to be stored
     ├── ActorStopped                     the actor that was to receive a message has stopped
     ├── EventError                       an event in the journal cannot be used
     │   ├── UnknownEvent                 no class is declared for its name
@@ -94,6 +95,7 @@ __all__ = [
     "UnknownEventVersion",
     "UnknownMessage",
     "UpdateRefused",
+    "ValueTooLarge",
     "VersionNotReached",
     "WireError",
 ]
@@ -313,6 +315,14 @@ class ConfigurationError(ActorkitError, ValueError):
 
 class InvalidId(ConfigurationError):
     """A text is no id of an entity or a run. Ids mostly come from clients, who are told so by ``Problem.of``."""
+
+
+class ValueTooLarge(ActorkitError, TypeError):
+    """A value exceeds a limit on size or depth; the message names the limit. Nothing was stored.
+
+    A caller gets it for its own arguments. You will *not* get it for an event or a reply that is too large: that is a
+    failure of the handler, so the caller gets ``HandlerFailed``.
+    """
 
 
 class ActorStopped(ActorkitError):

@@ -28,6 +28,7 @@ from actorkit.errors import (
     Rejected,
     StepFailed,
     Unavailable,
+    ValueTooLarge,
 )
 
 __all__ = ["Problem"]
@@ -77,6 +78,8 @@ class Problem(Exception):
                 # Its text quotes the step's last exception, which may contain an internal address or a key.
                 status = (statuses or {}).get(error.code, 502)
                 return cls(status, error.code, "a service that this request depends on has failed")
+            case ValueTooLarge():
+                return cls(413, "request-too-large", str(error))
             case Rejected():
                 status = (statuses or {}).get(error.code, 409)
                 return cls(status, error.code, error.reason or _title(error.code), members=error.details)

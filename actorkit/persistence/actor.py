@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
 from actorkit._compat.declarations import may_hide
-from actorkit.errors import DeclarationError
+from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
 from actorkit.logs import here
@@ -29,6 +29,10 @@ T = TypeVar("T")
 _SENDS_MAX: Final = 4096
 """The number of messages that one command may send at most: the journal numbers them."""
 _REMINDER_NAME_MAX_CHARS: Final = 256
+_COMMAND_MAX_BYTES: Final = 32_000_000
+"""The most that one command may store. It is one transaction, which holds up the other entities of the node."""
+_RECORD_BYTES: Final = 32
+"""Added to the size of each event, message and reminder, so that their number is bounded too."""
 
 
 class PersistentActor(Generic[S, E]):
@@ -45,6 +49,7 @@ class PersistentActor(Generic[S, E]):
     entity_type: ClassVar[EntityType | None] = None
 
     _entity: Decider
+    __size_is_limited__: ClassVar[bool] = True
 
     if TYPE_CHECKING:
 
@@ -121,7 +126,7 @@ class PersistentActor(Generic[S, E]):
 
         All that one command decides is stored together or not at all. What is applied, and stored, is a copy as the
         journal will give it back. Raises ``DeclarationError`` for an undeclared event or one whose values do not fit
-        its declared types, and ``RuntimeError`` outside of a command.
+        its declared types, ``ValueTooLarge`` beyond 32 MB in one command, and ``RuntimeError`` outside of a command.
         """
         decision, entity = self.__deciding("emits events"), self._entity
         entity_type = entity.entity_type
@@ -136,6 +141,9 @@ class PersistentActor(Generic[S, E]):
             payload, stored = entity_type.codec.encode(event)
             if cls.event_downcaster is not None:
                 version, payload, stored = entity_type.codec.lower(stored, payload)
+            decision.size_bytes += len(payload) + _RECORD_BYTES
+            if decision.size_bytes > _COMMAND_MAX_BYTES:
+                self.__too_large(decision)
             decision.events.append(NewEvent(cls.event_name, version, payload))
             try:
                 if apply(entity.state, stored) is not None:
@@ -171,6 +179,7 @@ class PersistentActor(Generic[S, E]):
         self._entity.check_lane(target)
         if len(decision.sends) >= _SENDS_MAX:
             raise ValueError(f"one command sends at most {_SENDS_MAX} messages: send them in several")
+        self.__count(decision, stored)
         decision.sends.append(Sending(target, stored))
 
     def remind(
@@ -201,11 +210,28 @@ class PersistentActor(Generic[S, E]):
         # What is due already is due now, which is later than any that has come due before: a reminder is known by its
         # name and its time.
         at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
-        decision.reminders[name] = Reminder(name, at_us, decision.stored(call)[1])
+        _, stored = decision.stored(call)
+        self.__count(decision, stored)
+        decision.reminders[name] = Reminder(name, at_us, stored)
 
     def forget(self, name: str) -> None:
         """Takes the reminder of that name back, if there is one."""
         self.__deciding("forgets reminders").reminders[name] = Reminder(name, 0)
+
+    def __count(self, decision: Decision, stored: bytes) -> None:
+        decision.size_bytes += len(stored) + _RECORD_BYTES
+        if decision.size_bytes > _COMMAND_MAX_BYTES:
+            self.__too_large(decision)
+
+    def __too_large(self, decision: Decision) -> None:
+        """Fails the command, even if its handler catches the error: a part of its events must not be stored."""
+        if self.__size_is_limited__:
+            error = ValueTooLarge(
+                f"the events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes: "
+                "split the work into several commands"
+            )
+            decision.ending = decision.failure(error)
+            raise error
 
     def __itself__(self) -> EntityReference:
         """The reference by which ``self.release`` in a handler makes calls, to be sent or reminded of."""

@@ -60,6 +60,8 @@ class Decision(msgspec.Struct, eq=False):
     events: list[NewEvent] = []
     sends: list[Sending] = []
     reminders: dict[str, Reminder] = {}
+    size_bytes: int = 0
+    """The size of the events, messages and reminders so far."""
     note: RunNote | None = None
     """The new row in the table of runs, where the entity is a run of a workflow."""
     made: list[Call[Any]] = []

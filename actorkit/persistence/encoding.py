@@ -18,14 +18,26 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from actorkit.errors import DeclarationError
-from actorkit.persistence.meaning import altered, fields_of, parts_of
+from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.persistence.meaning import altered, fields_of, is_deeper_than, parts_of
 
-__all__ = ["CONTENT_MAX_BYTES", "UNDECODABLE", "Encoding", "are_plain", "check_size", "encoder_of", "plain_fields"]
+__all__ = [
+    "CONTENT_MAX_BYTES",
+    "DEPTH_MAX",
+    "UNDECODABLE",
+    "Encoding",
+    "are_plain",
+    "check_size",
+    "encoder_of",
+    "plain_fields",
+]
 
 CONTENT_MAX_BYTES: Final = 1_000_000
 """The most that an event, the arguments of a call, its reply or its refusal take, wherever their entity lives. With
 what stands around them they fit into one record of a journal, and into one message between nodes."""
+DEPTH_MAX: Final = 200
+"""The most levels of records and collections in a new value, so that Python's stack of 1,000 frames suffices for it.
+Decoding has no such limit: deeper values that an earlier release stored stay readable."""
 UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Errors of decoding bytes that are no value of the declared type: text that is no UTF-8 and values that are nested too
 deep have exceptions of their own."""
@@ -87,6 +99,7 @@ class Encoding:
         self.is_coded = any(map(_is_coded, parts))
         """True if some of its bytes mean something only by the declaration: another release could take them for
         something else."""
+        self._may_be_deep = any(map(_has_no_fixed_depth, parts))
         self._exact = _classes_kept_exactly(parts[0])
         self._atoms = self._exact & _IMMUTABLE
         """The exact classes that are no records: their values need no decoding to be kept."""
@@ -96,33 +109,53 @@ class Encoding:
         """True only of values that are immutable and surely come back as they are."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
-        """The same as ``store``, but without the bytes of a plain value, which is itself."""
-        return (b"", value) if self.is_plain(value) else self.store(value, name)
+        """The same as ``store``, but without the bytes of a plain value, which is itself.
 
-    def store(self, value: Any, name: str = "") -> tuple[bytes, Any]:
+        It is for replies of queries, which show what is stored already: they may be as deep as the stack allows.
+        """
+        return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
+
+    def store(self, value: Any, name: str = "", *, limit_depth: bool = True) -> tuple[bytes, Any]:
         """Returns a value's bytes, and the value as read from them: equal, sharing nothing that can change.
 
         Raises ``TypeError`` where that is not possible, which says what is to blame; ``name`` is that of the value.
+        If it is beyond a limit, the error is a ``ValueTooLarge``.
         """
         try:
             data = self.encode(value)
+            if len(data) > DEPTH_MAX:  # each level takes a byte at least
+                check_size(name or "what is given", data)
+                if self._may_be_deep and limit_depth and is_deeper_than(value, DEPTH_MAX):
+                    raise _too_deep(name)
             kept = value if type(value) in self._atoms else self.decode(data)
+        except ValueTooLarge:
+            raise
         except _UNFIT as error:
+            if isinstance(error, RecursionError) or is_deeper_than(value, DEPTH_MAX):
+                raise _too_deep(name) from None
             raise TypeError(_blamed(value, name, error)) from error
-        if len(data) > CONTENT_MAX_BYTES:
-            check_size(name or "what is given", data)
         # A text may have been given as a date, a number as an enum's member: the codec takes them, and they differ.
         if kept is not value and not (type(value) in self._exact and value == kept) and not self.is_plain(value):
-            why = altered(value, kept, name)
+            try:
+                why = altered(value, kept, name)
+            except RecursionError:
+                raise _too_deep(name) from None
             if why is not None:
                 raise TypeError(why)
         return data, kept
 
 
 def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
-    """Raises ``TypeError`` where a value is too large to be stored, or to be sent to other nodes."""
+    """Raises ``ValueTooLarge`` where a value is too large to be stored, or to be sent to other nodes."""
     if len(data) > limit:
-        raise TypeError(f"{name} is too large: {len(data)} bytes as MessagePack, and at most {limit} can travel")
+        raise ValueTooLarge(f"{name} is too large: {len(data)} bytes as MessagePack, and at most {limit} can travel")
+
+
+def _too_deep(name: str) -> ValueTooLarge:
+    return ValueTooLarge(
+        f"{name or 'the value'} is nested too deeply, or contains itself: the limit is {DEPTH_MAX} levels of records "
+        "and collections. Flatten it, for example into a dict of nodes that refer to each other by id"
+    )
 
 
 @cache
@@ -150,8 +183,12 @@ def _encode_with_zones(value: Any) -> bytes:
 
 def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
     """Yields the type, then every type within it. Raises ``TypeError`` or ``NameError`` where it is not usable."""
+    return _types_in(inspect.type_info(declared))
+
+
+def _types_in(start: Any) -> Iterator[inspect.Type]:
     seen: set[int] = set()
-    left: list[Any] = [inspect.type_info(declared)]
+    left: list[Any] = [start]
     while left:
         info = left.pop()
         if id(info) in seen:
@@ -164,6 +201,11 @@ def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
         elif isinstance(info, inspect.Type):
             yield info
             left += [getattr(info, name) for name in info.__struct_fields__ if name != "cls"]
+
+
+def _has_no_fixed_depth(part: inspect.Type) -> bool:
+    """True of ``Any``, and of a record that may contain records of its own type."""
+    return isinstance(part, inspect.AnyType) or any(each is part for each in _types_in(getattr(part, "fields", ())))
 
 
 def _is_coded(part: inspect.Type) -> bool:

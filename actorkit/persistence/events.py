@@ -18,7 +18,14 @@ from typing import Any, ClassVar, Final, TypeVar, dataclass_transform, overload
 import msgspec
 from msgspec import NODEFAULT, field
 
-from actorkit.errors import DeclarationError, EventError, UndecodableEvent, UnknownEvent, UnknownEventVersion
+from actorkit.errors import (
+    DeclarationError,
+    EventError,
+    UndecodableEvent,
+    UnknownEvent,
+    UnknownEventVersion,
+    ValueTooLarge,
+)
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.persistence.meaning import altered
 
@@ -188,6 +195,8 @@ class EventCodec:
             )
         try:
             return encoding.store(event)
+        except ValueTooLarge as error:  # its repr may be huge, or too deep to compute
+            raise DeclarationError(f"{cls.__qualname__} does not fit its own declaration: {error}") from error
         except TypeError as error:
             raise DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}") from error
 

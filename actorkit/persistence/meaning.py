@@ -21,7 +21,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-__all__ = ["NO_DEFAULT", "altered", "canonical", "fields_of", "parts_of", "shared"]
+__all__ = ["NO_DEFAULT", "altered", "canonical", "fields_of", "is_deeper_than", "parts_of", "shared"]
 
 NO_DEFAULT: Final = object()
 """Stands for the default of a field that has none."""
@@ -56,18 +56,18 @@ def _altered(meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None
     others = {*map(type, kept)}
     if (classes | others <= _EQUAL_IS_ENOUGH or (classes == others and classes <= _ATOMS)) and meant == kept:
         return None
-    if len(classes) > 1:
-        for cls in classes:
-            pairs = [(one, other) for one, other in zip(meant, kept, strict=True) if type(one) is cls]
-            why = _altered([one for one, _ in pairs], [other for _, other in pairs], name)
-            if why is not None:
-                return why
-        return None
     for cls in classes:
-        for one, other in zip(meant, kept, strict=True) if others != classes else ():
+        these, those = meant, kept
+        if len(classes) > 1:
+            these = [one for one in meant if type(one) is cls]
+            those = [other for one, other in zip(meant, kept, strict=True) if type(one) is cls]
+            if cls in _ATOMS and _altered(these, those, name) is None:
+                continue
+        for one, other in zip(these, those, strict=True) if len(classes) > 1 or others != classes else ():
             if type(other) is not cls and not (type(other) in _EQUAL_IS_ENOUGH and one == other):
                 return _differs(name, one, other)
-        return _altered_of(cls, meant, kept, name)
+        if (why := _altered_of(cls, these, those, name)) is not None:
+            return why
     return None
 
 
@@ -172,20 +172,21 @@ def canonical(value: Any) -> Any:
         return _canonical_decimal(value)
     if isinstance(value, enum.Enum):
         return canonical(value.value)
+    # Loops and ``map`` take one stack frame for each level of a nested value; generators would take several.
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
-        return dict(sorted((_encode(canonical(key)), canonical(each)) for key, each in mapping.items()))
+        keys = [*map(_encode, map(canonical, mapping))]
+        return dict(sorted(zip(keys, [*map(canonical, mapping.values())], strict=True)))
     if isinstance(value, set | frozenset):
-        return sorted(_encode(canonical(each)) for each in cast("set[Any]", value))
+        return sorted([*map(_encode, map(canonical, cast("set[Any]", value)))])
     if isinstance(value, datetime | time):
         return msgspec.to_builtins(value)
     if fields := fields_of(cls):
-        named = ((name, canonical(getattr(value, name)), default) for name, default in fields)
-        meant = {
-            name: each
-            for name, each, default in sorted(named)
-            if each is not msgspec.UNSET and each != canonical(default())
-        }
+        meant: dict[str, Any] = {}
+        for name, default in sorted(fields):
+            each = canonical(getattr(value, name))
+            if each is not msgspec.UNSET and each != canonical(default()):
+                meant[name] = each
         # Records of a union may have equal fields, and are told by their tags.
         tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
         return {**({} if tag is None else {"": tag}), **meant}
@@ -202,6 +203,29 @@ def _canonical_decimal(value: Decimal) -> Any:
     shown = "".join(map(str, digits)).lstrip("0")
     kept = shown.rstrip("0")
     return [sign, kept, exponent + len(shown) - len(kept)] if kept else 0
+
+
+def is_deeper_than(value: Any, levels: int) -> bool:
+    """True if records and collections are nested in more than this many levels, or contain themselves."""
+    level = [value]
+    for _ in range(levels + 1):
+        within = [parts for parts in map(_within, level) if parts is not None]
+        if not within:
+            return False
+        # By identity, so that an object in many places is followed once.
+        level = [*{id(part): part for part in chain.from_iterable(within) if type(part) not in _ATOMS}.values()]
+    return True
+
+
+def _within(value: Any) -> Iterable[Any] | None:
+    """The values in a record or a collection; ``None`` for anything else."""
+    if isinstance(value, dict):
+        mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
+        return chain(mapping, mapping.values())
+    if isinstance(value, list | tuple | set | frozenset):
+        return cast("Iterable[Any]", value)
+    fields = fields_of(value.__class__)
+    return [getattr(value, name, None) for name, _ in fields] if fields else None
 
 
 def parts_of(value: Any) -> Iterable[tuple[str, Any]]:

@@ -19,7 +19,7 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_
 
 import msgspec
 
-from actorkit.errors import DeclarationError
+from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
 
@@ -136,6 +136,8 @@ class Signature:
             return values
         try:
             return msgspec.structs.astuple(self._arguments.store(bound)[1])
+        except ValueTooLarge as error:
+            raise ValueTooLarge(self._about_arguments(error)) from None
         except TypeError as error:
             raise TypeError(self._about_arguments(error)) from error.__cause__
 
@@ -156,7 +158,7 @@ class Signature:
         Raises ``TypeError`` where they do not fit the signature.
         """
         try:
-            given = msgspec.json.decode(arguments, type=self._struct, strict=False)
+            given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=self._struct, strict=False)
             return msgspec.structs.astuple(self._arguments.store(given)[1])
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._about_arguments(error)) from error

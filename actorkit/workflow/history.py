@@ -205,6 +205,7 @@ class RunHistory(
     """One run. Each workflow has a subclass of its own, named as the workflow is."""
 
     workflow: ClassVar[Any] = None
+    __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
 
     # ------------------------------------------------------------------------------------------------ asked by anybody
 

@@ -145,5 +145,7 @@ def digest_of(value: object) -> bytes:
     """Tells values apart that are not equal. Raises ``DeclarationError`` for one that has no form in MessagePack."""
     try:
         return blake2b(msgspec.msgpack.encode(canonical(value)), digest_size=16).digest()
+    except RecursionError:
+        raise DeclarationError("the value of about= is nested too deeply, or contains itself: flatten it") from None
     except (TypeError, ValueError, OverflowError) as error:
         raise DeclarationError(f"{repr(value)[:100]} cannot be told from others: {error}") from error
