@@ -28,12 +28,7 @@ SEEDS ?= 2000
 SIMULATE_ARGS ?=
 MINUTES ?= 10
 NEMESIS_ARGS ?=
-FIRST := $(BASE_HTTP)
-LAST := $(shell expr $(BASE_HTTP) + $(NODES) - 1)
-EMPTY :=
-COMMA := ,
-URLS := $(subst $(EMPTY) $(EMPTY),$(COMMA),$(foreach port,$(shell seq $(FIRST) $(LAST)),http://127.0.0.1:$(port)))
-LINTED := actorkit examples tests bench .ci pytest_actorkit.py
+LINTED := actorkit examples tests bench .ci _actorkit_main.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds nemesis test-newest test-lowest coverage
 
@@ -63,21 +58,6 @@ help:
 	@echo 'PYTHON=$(if $(PYTHON),$(PYTHON),none found that is 3.11 or newer) VENV=$(VENV) NODES=$(NODES) BASE_HTTP=$(BASE_HTTP) JOURNAL=$(JOURNAL)'
 
 run: $(VENV)/.ready-to-run
-	@echo 'Starting $(NODES) nodes of the capacity service; their journal is $(JOURNAL). Stop them with Ctrl-C.'
-	@echo
-	@echo 'Look at        http://127.0.0.1:$(BASE_HTTP)/health/ready  /openapi.json'
-	@echo '               http://127.0.0.1:9180/cluster/members  /cluster/shards  /entities/pool  /metrics'
-	@echo 'Then try, in another terminal; whichever node you ask answers:'
-	@echo
-	@echo "  curl -s http://127.0.0.1:$(FIRST)/rpc/pools -H 'content-type: application/json' -d '{\"pool_id\": \"gpu-a100\", \"capacity\": 8}'"
-	@echo "  curl -s http://127.0.0.1:$(LAST)/rpc/reserve -H 'content-type: application/json' -d '{\"pool_id\": \"gpu-a100\", \"quantity\": 3}'"
-	@echo "  curl -s http://127.0.0.1:$(FIRST)/rpc/pools/gpu-a100"
-	@echo
-	@echo 'Or replay 119,390 real hotel bookings through all of them, and kill one with kill -9 meanwhile:'
-	@echo
-	@echo '  $(BIN)/python -m examples.capacity_service replay --url $(URLS)'
-	@echo "  $(BIN)/actorkit top --journal '$(JOURNAL)'"
-	@echo
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
 # CONTRIBUTING.md describes the three tiers. PYTHONHASHSEED fixes the iteration order of sets.

@@ -20,6 +20,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from actorkit import ActorSystem, SystemSettings
 from actorkit._compat.settings import retired_defaults
 from actorkit.actor import ActorSettings, SupervisionStrategy
+from actorkit.cli.main import main
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from examples.capacity_service.command_line import cli
@@ -65,7 +66,9 @@ def test_every_setting_is_on_the_page_with_its_default(part: object) -> None:
 def test_every_option_that_the_page_names_exists() -> None:
     named = set(re.findall(r"(?:node|`)[^`\n]*?(--[a-z-]+)", PAGE))
     assert "--http-tokens" in named
-    assert named <= OPTIONS | {"--all", "--json", "--at", "--help", "--nodes", "--base-http"}
+    commands = (main.commands[name] for name in ("node", "history"))
+    others = {each for command in commands for param in command.params for each in param.opts + param.secondary_opts}
+    assert named <= OPTIONS | others | {"--all", "--json", "--at", "--help", "--nodes", "--base-http"}
 
 
 async def test_every_metric_that_a_node_shows_is_on_the_page_and_no_other() -> None:
