@@ -39,7 +39,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
-	@echo 'make check        run ruff, mypy, pyright and import-linter'
+	@echo 'make check        run ruff, mypy, pyright, import-linter and the check of the released API'
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-long    run the next five targets'
@@ -109,6 +109,7 @@ check: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check $(LINTED)
 	$(BIN)/python -m ruff format --check $(LINTED)
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/python -m tests.compatibility.surface
 	$(BIN)/python -m mypy
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 

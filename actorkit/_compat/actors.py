@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 from functools import wraps
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakSet
 
 from actorkit._compat.patching import Removed, extend
@@ -32,9 +32,12 @@ class DeprecatedActor:
         return None
 
 
-def _init_subclass(cls: type[Any], **kwargs: Any) -> None:
-    base: Any = super(Actor, cls)
-    base.__init_subclass__(**kwargs)
+def _next_after(base: Any, cls: Any) -> Any:
+    return cast("Any", super)(base, cls)
+
+
+def _init_subclass(cls: Any, /, **kwargs: Any) -> None:
+    _next_after(Actor, cls).__init_subclass__(**kwargs)
     if cls.restarting is DeprecatedActor.restarting:
         return
     if "restarting" in vars(cls):
@@ -44,7 +47,8 @@ def _init_subclass(cls: type[Any], **kwargs: Any) -> None:
     @wraps(stopped)
     def stopped_or_restarting(self: Any) -> Any:
         # The failure is taken out first, because restarting() often calls stopped().
-        error = vars(self.context).pop("last_failure", None)
+        context: dict[str, Any] = self.context.__dict__
+        error = context.pop("last_failure", None)
         return stopped(self) if error is None or self.context.mailbox.closed else self.restarting(error)
 
     cls.stopped = stopped_or_restarting
@@ -59,7 +63,11 @@ class DeprecatedCell:
 
     def _fail(self: Any, error: Exception, **options: Any) -> bool:
         resumes: bool = _fail(self, error, **options)
-        if not resumes and getattr(type(self._actor), "restarting", None) not in (None, DeprecatedActor.restarting):
+        if (
+            not resumes
+            and self._actor is not None
+            and self._actor.__class__.restarting is not DeprecatedActor.restarting
+        ):
             self.last_failure = error
         return resumes
 
@@ -102,10 +110,14 @@ class DeprecatedRuntime:
     loop = _shared("loop", "use ActorSystem.loop")
     settings = _shared("settings", "use ActorSystem.settings.actors")
 
-    @wraps(_runtime_init)
-    def __init__(self: Any, **options: Any) -> None:
-        _runtime_init(self, **options)
-        _runtimes.add(self)
+
+@wraps(_runtime_init)
+def _register_runtime(self: ActorRuntime, **options: Any) -> None:
+    _runtime_init(self, **options)
+    _runtimes.add(self)
+
+
+setattr(ActorRuntime, "__init__", _register_runtime)  # noqa: B010 - type checkers refuse the assignment
 
 
 @extend(Timers)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 from actorkit._compat.warning import deprecated
@@ -30,6 +30,7 @@ def tell_when_durable(decision: Any, ref: Any, message: object, when_full: objec
         except Overloaded:
             ref.mailbox.bury(message, when_full)
 
-    decision.effects = decision.effects or []
-    decision.effects.append(tell)
+    effects: list[Callable[[], None]] = decision.effects or []
+    effects.append(tell)
+    decision.effects = effects
     return _Done()

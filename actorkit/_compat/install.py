@@ -63,7 +63,7 @@ OLD_NAMES: Final[dict[str, _Names]] = {
     "actorkit.config": _CLUSTER_NODE,
     "actorkit.errors": _kept("_compat.errors", "CallCycle CallingOutAfterEmit", "it is never raised, so remove it"),
     "actorkit.journal.protocols": _gone("CursorStore LeaseStore", _STORE),
-    "actorkit.logs": {"turn_fields": Old("actorkit.logs:add_context")} | _gone("LogFields", _TURNS),
+    "actorkit.logs": _Names(turn_fields=Old("actorkit.logs:add_context")) | _gone("LogFields", _TURNS),
     "actorkit.persistence.actor": {"EntityContext": Old("actorkit.persistence.deciding:Decision")},
     "actorkit.persistence.calls": _MESSAGE,
 }

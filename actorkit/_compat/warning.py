@@ -7,6 +7,7 @@ import warnings
 
 __all__ = ["deprecated", "deprecation", "removed"]
 
+_NOT_THE_USER = ("actorkit", "importlib", "typing")
 _GUIDE = "See docs/upgrading.md."
 
 
@@ -22,7 +23,7 @@ def deprecated(what: str, advice: str) -> None:
         file = frame.f_code.co_filename
         # The warnings module does not count the frames of the import system.
         if not ("importlib" in file and "_bootstrap" in file):
-            if str(frame.f_globals.get("__name__")).partition(".")[0] not in ("actorkit", "importlib"):
+            if str(frame.f_globals.get("__name__")).partition(".")[0] not in _NOT_THE_USER:
                 break
             level += 1
         frame = frame.f_back

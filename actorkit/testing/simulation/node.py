@@ -90,6 +90,7 @@ class Node:
         self.clock.wake()
         process = self.process = self._loop.new_process(self.name, self.clock)
         self._trace.note(f"{self.name}: starts, life {self.lives}")
+        deprecated: dict[str, Any] = {"singletons": settings.singletons} if settings.singletons else {}
         with self._loop.inside(process):
             system = Context().run(
                 partial(
@@ -99,7 +100,7 @@ class Node:
                     shards=settings.shards,
                     entities=settings.entities,
                     listen=self.address,
-                    **({"singletons": settings.singletons} if settings.singletons else {}),
+                    **deprecated,
                     transport=SimulatedTransport(self._loop, self._network, self.address),
                     settings=settings.system,
                     clock=self.clock,

@@ -1,0 +1,190 @@
+"""Deprecated names work and warn at the user's line; removed ones name their replacement."""
+
+import asyncio
+import importlib
+import re
+
+import msgspec
+import pytest
+
+import actorkit
+from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
+from actorkit._compat.install import OLD_MODULES, OLD_NAMES
+from actorkit._compat.names import Gone
+from actorkit._compat.settings import retired_defaults
+from actorkit.testing import Probe, given
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
+
+
+class Rung(Event):
+    pass
+
+
+class Rings(State):
+    count: int = 0
+
+    @applies(Rung)
+    def rung(self, event: Rung) -> None:
+        self.count += 1
+
+
+with pytest.warns(DeprecationWarning, match="async def|hides PersistentActor.get"):
+
+    class Bell(PersistentActor[Rings, Rung], name="compatibility.bell"):
+        listener = None
+
+        @command
+        async def ring(self, times: int = 1) -> int:
+            await asyncio.sleep(0)
+            self.emit(*[Rung()] * times)
+            return self.state.count
+
+        @actorkit.query
+        async def get(self) -> int:
+            return self.state.count
+
+        @command
+        async def wait(self, for_another: bool) -> None:
+            self.emit(Rung())
+            await (self.context.system.get(Bell, "other").ring() if for_another else asyncio.sleep(1))
+
+        @command
+        def set(self, repeat: bool) -> None:
+            (self.context.every if repeat else self.context.once)("bell", 10.0, Bell.ring, times=2)
+
+        @command
+        def silence(self) -> None:
+            self.context.cancel("bell")
+
+        @command
+        def nag(self) -> None:
+            self.context.every("nag", 10.0, Bell.ring_if_odd)
+
+        @command
+        def ring_if_odd(self) -> None:
+            if self.state.count % 2 == 0:
+                raise Rejected("even")
+            self.emit(Rung())
+
+        @command
+        def announce(self, emit: bool, reject: bool) -> None:
+            self.listener.tell((emit, reject))
+            if emit:
+                self.emit(Rung())
+            if reject:
+                raise Rejected("no")
+
+
+@pytest.mark.parametrize("for_another", [True, False])
+async def test_a_handler_that_waits_fails_names_the_replacement_and_keeps_nothing(actor_system, for_another):
+    system = await actor_system(Bell)
+    with pytest.raises(HandlerFailed, match=r"no longer supported.*self\.send.*@workflow"):
+        await system.get(Bell, "b").wait(for_another)
+    assert [await system.get(Bell, id).get() for id in ("b", "other")] == [0, 0]
+
+
+@pytest.mark.parametrize(("repeat", "rings"), [(False, 2), (True, 6)])
+async def test_timers_fire_until_they_are_cancelled(actor_system, repeat, rings):
+    bell = (await actor_system(Bell)).get(Bell, "b")
+    with pytest.warns(DeprecationWarning, match=r"self\.remind") as caught:
+        await bell.set(repeat)
+    assert {warning.filename for warning in caught} == {__file__}
+    await asyncio.sleep(35)
+    await bell.silence()
+    await asyncio.sleep(100)
+    assert await bell.get() == rings
+
+
+async def test_a_repeating_timer_outlives_rejections_and_a_restart(actor_system):
+    system = await actor_system(Bell)
+    await system.get(Bell, "b").nag()
+    await asyncio.sleep(25)
+    await system.stop()
+    bell = (await actor_system(Bell, journal=system.store)).get(Bell, "b")
+    assert await bell.ring() == 1
+    await asyncio.sleep(10)
+    assert await bell.get() == 2
+
+
+def test_the_former_timer_expectations_work():
+    timer = given(Bell).when(lambda bell: bell.set(True)).starts_timer("bell", 10)
+    twice = timer.and_when_timer("bell").replies(2).and_when_timer("bell").replies(4)
+    twice.and_when(lambda bell: bell.silence()).cancels_timer("bell")
+    with pytest.raises(AssertionError, match="expected the reminder"):
+        timer.starts_timer("bell", 11)
+    with pytest.raises(AttributeError, match=r"\.sends\("):
+        given(Bell).calling(Bell, "b", None)
+
+
+@pytest.mark.parametrize("emit", [True, False])
+async def test_a_plain_actor_is_told_only_by_commands_that_succeed(actor_system, monkeypatch, emit):
+    system = await actor_system(Bell)
+    probe = Probe.spawn(system)
+    monkeypatch.setattr(Bell, "listener", probe.ref)
+    with pytest.raises(Rejected):
+        await system.get(Bell, "b").announce(emit, True)
+    await system.get(Bell, "b").announce(emit, False)
+    await probe.expect((emit, False), within_s=1)
+    await probe.expect_nothing(for_s=5)
+
+
+async def test_a_message_is_asked_with_its_key(actor_system):
+    system = await actor_system(Bell)
+    message = actorkit.Message("compatibility.bell", "b", "ring", msgspec.msgpack.encode([3]), key="k")
+    assert [await system.ask(message), await system.ask(message)] == [3, 3]
+
+
+async def test_restarting_runs_instead_of_stopped_before_a_restart(actor_system):
+    seen = []
+
+    class Fragile(Actor[int]):
+        def receive(self, message):
+            return 1 // message
+
+        def restarting(self, error):
+            seen.append(type(error))
+
+        def stopped(self):
+            seen.append("stopped")
+
+    system = await actor_system()
+    ref = system.spawn(Fragile)
+    ref.tell(0)
+    assert await ref.ask(1) == 1
+    await system.stop()
+    assert seen == [ZeroDivisionError, "stopped"]
+
+
+async def test_a_cluster_node_becomes_the_current_arguments():
+    node = actorkit.ClusterNode(remoting="127.0.0.1:0", secret="s", roles=("web",), weight=0, labels={"a": "b"})
+    async with actorkit.ActorSystem(cluster=node, on_downed=print) as system:
+        [member] = system.members
+        assert (member.roles, member.owns, member.labels["a"], member.gone) == (("web",), False, "b", False)
+
+
+@pytest.mark.parametrize("part", ["cluster", "persistence", "readmodel", "sharding"])
+def test_retired_settings_are_accepted_with_a_warning(part):
+    settings = getattr(SystemSettings(), part)
+    assert retired_defaults(type(settings))
+    for name in retired_defaults(type(settings)):
+        with pytest.warns(DeprecationWarning, match=f"{name} is deprecated: it is ignored") as caught:
+            msgspec.structs.replace(settings, **{name: 12345})
+        assert caught[0].filename == __file__
+
+
+@pytest.mark.parametrize(("module", "names"), [*OLD_NAMES.items(), *OLD_MODULES.items()])
+def test_old_imports_warn_or_name_the_replacement(module, names):
+    if isinstance(names, Gone):
+        with pytest.raises(ImportError, match=re.escape(names.advice)):
+            importlib.import_module(module)
+        return
+    for name, entry in names.items():
+        statement = compile(f"from {module} import {name}", "user.py", "exec")
+        if isinstance(entry, Gone):
+            with pytest.raises(ImportError, match=re.escape(entry.advice)):
+                exec(statement, {})
+        else:
+            with pytest.warns(DeprecationWarning, match=name) as caught:
+                exec(statement, {})
+            assert {warning.filename for warning in caught} == {"user.py"}

@@ -1,0 +1,89 @@
+"""The surface check notices removals, and the examples use only what is public."""
+
+import importlib
+import re
+
+import click
+import pytest
+
+import actorkit
+from tests.compatibility import inventory, surface
+
+
+def described(value):
+    return dict(inventory.describe("name actorkit:f", value))
+
+
+@pytest.mark.parametrize(
+    ("new", "expected"),
+    [
+        (lambda a, b=1, *, c=2, d=3: None, []),
+        (lambda a, b=1: None, ["the parameter c is gone"]),
+        (lambda a, b=1, **options: None, ["the parameter c is gone"]),
+        (lambda a, b, *, c=2: None, ["the parameter b is now required"]),
+        (lambda a, *, b=1, c=2: None, ["the parameter b has moved"]),
+        (lambda a, /, b=1, *, c=2: None, ["the parameter a is no longer a keyword"]),
+        (lambda a, b=1, *, c=2, d: None, ["the new parameter d is required"]),
+        (3, ["has changed from function to value"]),
+    ],
+)
+def test_incompatible_signatures_are_noticed(new, expected):
+    old = described(lambda a, b=1, *, c=2: None)
+    assert surface.breaks(old, described(new)) == [f"name actorkit:f: {what}" for what in expected]
+
+
+def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
+    wanted = [("actorkit", "ActorSystem"), ("actorkit", "State")]
+    old = dict(inventory.names(wanted))
+    monkeypatch.delattr(actorkit, "State")
+    monkeypatch.delattr(actorkit.ActorSystem, "state_at")
+    assert surface.breaks(old, dict(inventory.names(wanted))) == [
+        "name actorkit:ActorSystem.state_at: is gone",
+        "name actorkit:State: is gone",
+    ]
+
+
+def test_a_removed_flag_and_a_new_required_option_are_noticed():
+    old = dict(inventory.commands("x", click.Command("x", params=[click.Option(["--a"])])))
+    new = dict(inventory.commands("x", click.Command("x", params=[click.Option(["--b"], required=True)])))
+    assert surface.breaks(old, new) == ["cli x: --b is now required", "cli x --a: is gone"]
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "route operations GET /metrics",
+        "metric operations actorkit_entities",
+        "setting SystemSettings.cluster.lease_s",
+        "environment ACTORKIT_OPERATIONS",
+        "pytest --sim-seed",
+        "object context.new_id",
+    ],
+)
+def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys):
+    released = surface.releases()["7f5fd7a"]
+    assert surface.check({"7f5fd7a": released}, released) == 0
+    assert surface.check({"7f5fd7a": released}, {key: value for key, value in released.items() if key != path}) == 1
+    assert f"7f5fd7a: {path}: is gone" in capsys.readouterr().out
+
+
+def test_a_retired_entry_is_excused_only_while_it_is_gone():
+    old, retired = {"pytest --a": {"kind": "pytest"}}, {"pytest --a: is gone": "--b"}
+    assert surface.problems(old, {}, retired) == []
+    assert "is not broken" in surface.problems(old, old, retired)[0]
+
+
+def test_the_docs_list_the_public_modules():
+    page = (surface.PROJECT / "docs" / "upgrading.md").read_text()
+    section = page.partition("## What is public")[2].partition("\n## ")[0]
+    assert sorted(re.findall(r"`(actorkit[\w.]*)`", section)) == sorted(inventory.PUBLIC_MODULES)
+
+
+def test_the_examples_import_only_public_names():
+    public = {(module, name) for module in inventory.PUBLIC_MODULES for name in importlib.import_module(module).__all__}
+    public |= {tuple(module.rsplit(".", 1)) for module in inventory.PUBLIC_MODULES}
+    texts = [file.read_text() for file in surface.PROJECT.glob("examples/**/*.py")]
+    imported = {each for text in texts for each in inventory.imports_in(text)}
+    assert ("actorkit", "ActorSystem") in imported
+    assert imported - public == set()
+    assert not [text for text in texts if re.search(r"^\s*import actorkit\.", text, re.MULTILINE)]
