@@ -98,7 +98,7 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
     decision = here.decision
     assert isinstance(decision, Decision)
     assert decision.settles is not None
-    handler = decision.entity.entity_type.handlers.get(command)
+    handler = decision.entity.entity_type.by_stored_name.get(command)
     if handler is None:
         raise Rejected(f"The repeating timer {name!r} has ended because its command {command!r} no longer exists.")
     if interval_us:

@@ -54,6 +54,10 @@ with pytest.warns(DeprecationWarning, match="async def|hides PersistentActor.get
             (self.context.every if repeat else self.context.once)("bell", 10.0, Bell.ring, times=2)
 
         @command
+        def started(self) -> None:
+            self.emit(Rung())
+
+        @command
         def silence(self) -> None:
             self.context.cancel("bell")
 
@@ -61,7 +65,7 @@ with pytest.warns(DeprecationWarning, match="async def|hides PersistentActor.get
         def nag(self) -> None:
             self.context.every("nag", 10.0, Bell.ring_if_odd)
 
-        @command
+        @command(name="formerly_odd")
         def ring_if_odd(self) -> None:
             if self.state.count % 2 == 0:
                 raise Rejected("even")
@@ -154,6 +158,20 @@ async def test_restarting_runs_instead_of_stopped_before_a_restart(actor_system)
     assert await ref.ask(1) == 1
     await system.stop()
     assert seen == [ZeroDivisionError, "stopped"]
+
+
+@pytest.mark.slow
+async def test_a_singleton_is_started_again_by_the_node_that_takes_it_over(tmp_path):
+    first, second = (actorkit.ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=1, singletons=[Bell]) for _ in range(2))
+    async with first:
+        assert await first.singleton(Bell).get() == 1
+        async with second:
+            assert await second.singleton(Bell).get() >= 2
+            await second.served()
+            await first.stop()
+            async with asyncio.timeout(30):
+                while await second.singleton(Bell).get() < 3:
+                    await asyncio.sleep(0.01)
 
 
 async def test_a_cluster_node_becomes_the_current_arguments():
