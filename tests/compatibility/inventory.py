@@ -113,7 +113,17 @@ def _members(path, value):
             is_public = not name.startswith(("_", "test_")) or name in (*_DUNDERS, "__init_subclass__")
             # A Removed member only raises an error.
             if is_public and type(member).__name__ != "Removed":
-                yield f"{path}.{name}", _function(member) if inspect.isfunction(member) else {"kind": "value"}
+                yield f"{path}.{name}", _function(member) if inspect.isfunction(member) else _attribute(member)
+
+
+def _attribute(member):
+    """Describe an attribute. A property that returns a callable object can stand in for a method."""
+    if isinstance(member, property):
+        returns = str(getattr(member.fget, "__annotations__", {}).get("return")).partition("[")[0]
+        cls = getattr(member.fget, "__globals__", {}).get(returns)
+        if inspect.isclass(cls) and inspect.isfunction(call := vars(cls).get("__call__")):
+            return {"kind": "value", "call": _function(call)}
+    return {"kind": "value"}
 
 
 def _is_ours(value):

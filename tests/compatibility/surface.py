@@ -57,6 +57,8 @@ def call_breaks(old, new):
 
 def entry_breaks(old, new):
     """Yield the incompatible changes of one entry."""
+    if "call" in new and ("call" in old or old["kind"] != "value"):
+        old, new = old.get("call", old), new["call"]
     if old["kind"] != new["kind"]:
         yield f"has changed from {old['kind']} to {new['kind']}"
     elif old["kind"] == "command":

@@ -43,6 +43,14 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
     ]
 
 
+def test_a_property_that_returns_a_callable_is_compared_like_a_method():
+    signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
+    method = surface.releases()["7f5fd7a"]["name actorkit:RunReference.signal"]
+    assert list(surface.entry_breaks(method, signal)) == []
+    method["parameters"].append(["urgent", "keyword_only", "optional"])
+    assert list(surface.entry_breaks(method, signal)) == ["the parameter urgent is gone"]
+
+
 def test_a_removed_flag_and_a_new_required_option_are_noticed():
     old = dict(inventory.commands("x", click.Command("x", params=[click.Option(["--a"])])))
     new = dict(inventory.commands("x", click.Command("x", params=[click.Option(["--b"], required=True)])))
