@@ -41,7 +41,7 @@ def changes(old: Any, new: Any, path: Path = ()) -> Iterator[Change]:
         yield from _of_dict(cast("dict[str, Any]", old), cast("dict[str, Any]", new), path)
     elif isinstance(old, list | tuple) and isinstance(new, list | tuple):
         yield from _of_list(cast("list[Any]", old), cast("list[Any]", new), path)
-    elif old != new and repr(old) != repr(new):  # NaN does not equal itself
+    elif old != new and not (old != old and new != new):  # NaN does not equal itself
         yield Change("set", path, new)
 
 
