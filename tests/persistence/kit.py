@@ -279,10 +279,11 @@ class ScriptedJournal:
 def settings(**changes: Any) -> SystemSettings:
     """The defaults, with changes given by name to whichever part has a setting of that name."""
     parts: dict[str, Any] = {
+        # First, because ShardingSettings still accepts and ignores a deprecated lease_s.
+        "cluster": ClusterSettings,
         "persistence": PersistenceSettings,
         "sharding": ShardingSettings,
         "writer": WriterSettings,
-        "cluster": ClusterSettings,
     }
     changes = {"append_timeout_s": 0.5, "drain_timeout_s": 1.0, **changes}
     chosen: dict[str, Any] = {}
