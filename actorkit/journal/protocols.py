@@ -731,6 +731,8 @@ class Posted(NamedTuple):
     command: str
     arguments: str
     """A JSON object."""
+    fault: str = ""
+    """The reason why the row cannot be read as it was meant, if there is one. The texts are then escaped."""
 
 
 class Taken(NamedTuple):

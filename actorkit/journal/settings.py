@@ -66,15 +66,20 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A journal in PostgreSQL. A process has a connection for appends, up to two as a member, a few for the rest."""
+    """A journal in PostgreSQL."""
 
     connections_max: int = 4
-    """The most connections that reads and snapshots share. More: more reads at once, for 5 to 10 MiB each there."""
+    """The connections that a journal opens on demand; reads use all but one. Appends and heartbeats go first, and open
+    up to two more if they have to wait. More: more reads at once, for 5 to 10 MiB each on the server."""
+    idle_timeout_s: float = 5.0
+    """The time after which an unused connection is closed."""
     connect_timeout_s: float = 3.0
-    """The time limit for connecting."""
+    """The time limit for connecting, unless the URL has a ``connect_timeout``."""
     answer_timeout_s: float = 8.0
     """The time limit for getting a connection, and for a statement, whose connection is then given up. Less than
     ``WriterSettings.append_timeout_s``, so that the connection is a new one when the writer goes on."""
+    long_timeout_s: float = 3600.0
+    """The time limit for a migration, and for a query on tables while the server is seen to be working on it."""
     lock_timeout_s: float = 4.0
     """The time that the server waits for a lock, such as that of a shard whose last append waits for a standby. Less
     than ``answer_timeout_s``: then it is known that nothing was stored."""

@@ -7,13 +7,16 @@
     sqlite:////absolute.db        a file
     postgresql://user@host/db     a database, in its schema "actorkit" or in that of ?schema=name; several hosts
                                   (a:5432,b:5432), TLS (?sslmode=verify-full) and the rest as libpq has them
+    host=db dbname=shop           the same in libpq's key=value form
 """
 
 from __future__ import annotations
 
-from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+from urllib.parse import unquote, urlsplit
 
+from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
+from actorkit.journal.dsn import postgres_body
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -25,26 +28,27 @@ _THERE_ARE = "there are memory://, sqlite:///relative.db, sqlite:////absolute.db
 
 def journal_from_url(url: str) -> Store:
     """The journal that a URL names, not yet opened. Raises ``ConfigurationError`` for a URL that names none."""
+    if postgres_body(url) is not None:
+        return _postgres(url)
+    shown = redact(url)
     try:
         parts = urlsplit(url)
-    except ValueError as error:
-        raise ConfigurationError(f"the journal URL is none: {error}") from error
-    if parts.scheme in ("postgresql", "postgres"):
-        return _postgres(url)
+    except ValueError:
+        raise ConfigurationError(f"the journal URL {shown!r} is malformed: {_THERE_ARE}") from None
     if parts.query or parts.fragment:
-        raise ConfigurationError(f"the journal URL {url!r} has parameters, and this journal takes none: {_THERE_ARE}")
+        raise ConfigurationError(f"the journal URL {shown!r} has parameters, and this journal takes none: {_THERE_ARE}")
     if parts.scheme == "memory":
         if parts.netloc or parts.path.strip("/"):
-            raise ConfigurationError(f"the journal URL {url!r} names a place in memory: write memory://")
+            raise ConfigurationError(f"the journal URL {shown!r} names a place in memory: write memory://")
         return MemoryJournal()
     if parts.scheme == "sqlite":
         file = unquote(parts.path)[1:]
         if parts.netloc or not file:
-            raise ConfigurationError(f"the journal URL {url!r} names no file: {_THERE_ARE}")
+            raise ConfigurationError(f"the journal URL {shown!r} names no file: {_THERE_ARE}")
         return SqliteJournal(file)
     if parts.scheme == "nats":
         raise ConfigurationError(f"this version of actorkit has no journal for {parts.scheme}:// yet: {_THERE_ARE}")
-    raise ConfigurationError(f"the journal URL {url!r} is of no known kind: {_THERE_ARE}")
+    raise ConfigurationError(f"the journal URL {shown!r} is of no known kind: {_THERE_ARE}")
 
 
 def _postgres(url: str) -> Store:
@@ -55,8 +59,4 @@ def _postgres(url: str) -> Store:
             raise
         text = "a journal in PostgreSQL needs the package asyncpg: pip install 'actorkit[postgres]'"
         raise ConfigurationError(text) from error
-    address, _, query = url.partition("?")
-    parameters = parse_qsl(query, keep_blank_values=True)
-    schema = next((value for name, value in parameters if name == "schema"), "actorkit")
-    rest = urlencode([(name, value) for name, value in parameters if name != "schema"])
-    return PostgresJournal(f"{address}?{rest}" if rest else address, schema=schema)
+    return PostgresJournal(url)

@@ -89,6 +89,8 @@ def message_of(posted: Posted, shard: int, find_handler: Callable[[str, str], Ha
     """The message that a posted command becomes, or its refusal where this program has nothing that it fits."""
     stream = f"{posted.type}/{posted.id}"
     try:
+        if posted.fault:
+            raise ValueError(posted.fault)
         PersistenceId.checked(posted.type, posted.id)
         handler = find_handler(posted.type, posted.command)
         if handler.kind != "command":

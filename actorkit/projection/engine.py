@@ -7,7 +7,9 @@ from typing import Any, Final
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
+from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
+from actorkit.journal.dsn import PasswordSource, postgres_body
 
 __all__ = ["engine_of"]
 
@@ -15,17 +17,18 @@ _LOCKED_MAX_S: Final = 30.0
 """The longest time that SQLite waits for other writers."""
 
 
-def engine_of(url: str) -> AsyncEngine:
+def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngine:
     """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
+    if postgres_body(url) is not None:
+        from actorkit.journal.postgres.engine import create_engine
+
+        return create_engine(url, password=password)
     scheme, separator, rest = url.partition("://")
-    driver = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "postgres": "postgresql+asyncpg"}
-    if not separator or scheme not in driver:
+    if not separator or scheme != "sqlite":
         raise ConfigurationError(
-            f"{url!r} is no database for tables: there are sqlite:///file.db and postgresql://host/db"
+            f"{redact(url)!r} is no database for tables: there are sqlite:///file.db and postgresql://host/db"
         )
-    if scheme != "sqlite":
-        return create_async_engine(f"{driver[scheme]}://{rest}")
-    engine = create_async_engine(f"{driver[scheme]}://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
+    engine = create_async_engine(f"sqlite+aiosqlite://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
     event.listen(engine.sync_engine, "connect", _set_up_sqlite)
     return engine
 

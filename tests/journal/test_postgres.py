@@ -256,7 +256,7 @@ async def test_many_may_create_it_at_once(postgres: PostgresServer) -> None:
     [
         (lambda url: url.replace("/postgres?", "/nothing?"), ConfigurationError),
         (lambda url: url.replace("host=/", "host=/nowhere/"), JournalUnavailable),
-        (lambda url: url + "&schema=No!", ConfigurationError),
+        (lambda url: url + "&schema=pg_no", ConfigurationError),
     ],
 )
 async def test_a_journal_that_cannot_be_opened_says_why(
@@ -316,11 +316,14 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     schema = postgres.new_schema()
     # The earlier release has today's functions, and so needs their types; it has neither inbox nor runs.
     tables, inbox, runs, types = STEPS
-    monkeypatch.setattr("actorkit.journal.postgres.store.STEPS", (tables, types, inbox, runs))
+    monkeypatch.setattr("actorkit.journal.postgres.setup.STEPS", (tables, types, inbox, runs))
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("actorkit.journal.postgres.store.STEPS", (tables, types))
+        earlier_release.setattr("actorkit.journal.postgres.setup.REVISIONS", ())
+        earlier_release.setattr("actorkit.journal.postgres.setup.STEPS", (tables, types))
         running = PostgresJournal(postgres.url, schema=schema)
         await running.open(4)
+    async with asking(postgres, schema) as beside:
+        await beside.execute("DROP FUNCTION posted")
     await take_shards(running, [0], owner="me")
     newer = [PostgresJournal(postgres.url, schema=schema) for _ in range(3)]
     with pytest.raises(ConfigurationError, match="actorkit journal upgrade"):
@@ -330,7 +333,7 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     assert await newer[0].last_posted() == 0
     await newer[0].close()
     assert await running.append([some_append(0)]) == [Appended(1)]
-    monkeypatch.setattr("actorkit.journal.postgres.store.STEPS", (tables, types))
+    monkeypatch.setattr("actorkit.journal.postgres.setup.STEPS", (tables, types))
     for refused in (running.upgrade, lambda: running.open(None)):
         with pytest.raises(ConfigurationError, match="install the newer version"):
             await refused()

@@ -9,7 +9,10 @@ from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.append import _APPEND_ONE
 from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.lineage import Lineage
 from actorkit.journal.postgres.schema import FUNCTIONS
+from actorkit.journal.postgres.servers import Servers
+from actorkit.journal.postgres.session import Session
 from actorkit.testing.contract.journal import take_shards
 from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
@@ -96,37 +99,41 @@ async def test_the_suite_finds_that_a_record_that_comes_alone_is_not_fenced(
 async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_gives_one_again(
     postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    protection = "greatest(shard.epoch + 1, (timeline() - 1) << 32)"
+    monkeypatch.setattr(Servers, "must_arrive", lambda self, session: False)
+    protection = "greatest(shard.epoch + 1, least_epoch)"
     assert FUNCTIONS.count(protection) == 1
     without = FUNCTIONS.replace(protection, "shard.epoch + 1")
-    monkeypatch.setattr("actorkit.journal.postgres.store.FUNCTIONS", without)
+    monkeypatch.setattr("actorkit.journal.postgres.setup.FUNCTIONS", without)
     with pytest.raises(AssertionError):
         await failing.test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgres)
 
 
 @pytest.mark.parametrize(
-    ("protection", "without", "test"),
+    ("owner", "protection", "without", "test"),
     [
         (
+            Connections,
             "_translate",
             lambda self, error: JournalUnavailable("surely not stored"),
             failing.test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored,
         ),
         (
+            Session,
             "_on_notice",
             lambda self, connection, notice: None,
             failing.test_a_commit_that_did_not_wait_for_the_standby_is_uncertain,
         ),
         (
-            "_is_newest",
-            lambda self, connection: True,
+            Lineage,
+            "is_replaced",
+            lambda self, seen: False,
             failing.test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted,
         ),
     ],
 )
 async def test_what_a_lost_answer_or_server_would_do_without_a_protection_is_found(
-    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch, protection: str, without, test
+    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch, owner: type, protection: str, without, test
 ) -> None:
-    monkeypatch.setattr(Connections, protection, without)
+    monkeypatch.setattr(owner, protection, without)
     with pytest.raises((JournalUnavailable, pytest.fail.Exception)):
         await test(postgres)

@@ -44,10 +44,11 @@ _LOOK = """
     UNION ALL
     SELECT name, id, 0, coalesce((SELECT max(sequence) FROM record WHERE record.stream = stream.id), 0)
         FROM stream WHERE name = ANY($2::bytea[])"""
-_APPEND = "SELECT what, which FROM append($1, $2, $3, $4, $5, $6, $7)"
+_APPEND = "SELECT what, which FROM {schema}.append($1, $2, $3, $4, $5, $6, $7) WHERE {guard}"
 _APPEND_ONE = """
-    WITH moved AS (UPDATE shard SET head = $4 WHERE shard = $1 AND epoch = $2 AND head = $3 RETURNING shard),
-    stored AS (INSERT INTO record
+    WITH moved AS (
+        UPDATE {schema}.shard SET head = $4 WHERE shard = $1 AND epoch = $2 AND head = $3 AND {guard} RETURNING shard),
+    stored AS (INSERT INTO {schema}.record
         SELECT $5::bigint, $6::bigint, $7::bigint, $8::bigint, $9::bigint, $10::bigint, $11::bytea, $12::bytea,
             $13::bytea, $14::bytea, $15::bytea FROM moved)
     SELECT 'shard' AS what, $1 AS which WHERE NOT EXISTS (SELECT FROM moved)"""

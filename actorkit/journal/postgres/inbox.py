@@ -2,15 +2,51 @@
 
 from __future__ import annotations
 
+from itertools import starmap
 from typing import Final
 
-__all__ = ["FUNCTIONS", "READ_INBOX"]
+from actorkit.journal.postgres.connections import Connections, Unstorable
+from actorkit.journal.protocols import Posted
 
-READ_INBOX: Final = (
-    "SELECT number, type, id, command, arguments::text FROM inbox WHERE number > $1 ORDER BY number LIMIT $2"
-)
+__all__ = ["CHANNEL", "FUNCTIONS", "read_inbox"]
+
+CHANNEL: Final = "SELECT ($1::text || '.inbox')::name"
+"""The name of a schema's notification channel, cut to the length that PostgreSQL allows."""
+
+_NAME_MAX: Final = 1100
+"""Longer names are cut, and then rejected as too long. A valid id has up to 1,024 bytes, which SQL_ASCII counts."""
+_COLUMNS: Final = (*(f"left({name}, {_NAME_MAX})" for name in ("type", "id", "command")), "arguments::text")
+_PAGE: Final = "SELECT number, {} FROM inbox WHERE number > $1 ORDER BY number LIMIT $2"
+_READ: Final = _PAGE.format(", ".join(_COLUMNS))
+_READ_BYTES: Final = _PAGE.format(", ".join(f"convert_to({column}, 'SQL_ASCII')" for column in _COLUMNS))
+
+
+async def read_inbox(connections: Connections, after: int, limit: int) -> list[Posted]:
+    """Reads the next posted commands. A row that cannot be converted to UTF-8 is returned alone, with the reason."""
+    while True:
+        try:
+            return list(starmap(Posted, await connections.read(_READ, after, limit)))
+        except Unstorable as error:
+            if limit > 1:
+                limit //= 2
+                continue
+            posted: list[Posted] = []
+            for number, *texts in await connections.read(_READ_BYTES, after, 1):
+                type, id, command, arguments = (text.decode(errors="backslashreplace") for text in texts)
+                posted.append(Posted(number, type, id, command, arguments, f"the row is not valid text: {error}"))
+            return posted
+
 
 FUNCTIONS: Final = """
+-- Transactions that notify commit one after another, so only one of those that run at the same time does.
+CREATE OR REPLACE FUNCTION posted() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_try_advisory_xact_lock(hashtext(TG_TABLE_SCHEMA || '.inbox')) THEN
+        PERFORM pg_notify((TG_TABLE_SCHEMA::text || '.inbox')::name::text, '');
+    END IF;
+    RETURN NULL;
+END $$;
+
 -- Moves commands out of the inbox to where messages are, and those with a refusal to the refused ones. Those of one
 -- transaction to one stream are a lane.
 CREATE OR REPLACE FUNCTION take_in(

@@ -10,9 +10,13 @@ STATUS: Final = """SELECT shard, coalesce((SELECT member FROM member WHERE membe
     FROM shard JOIN lease USING (shard) WHERE $1::integer[] IS NULL OR shard = ANY($1) ORDER BY shard"""
 
 FUNCTIONS: Final = """
-CREATE OR REPLACE FUNCTION timeline() RETURNS bigint LANGUAGE sql VOLATILE AS $$
-    SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
-$$;
+-- 1 on services that forbid or lack the WAL functions.
+CREATE OR REPLACE FUNCTION timeline() RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+    RETURN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint;
+EXCEPTION WHEN OTHERS THEN
+    RETURN 1;
+END $$;
 
 -- Members join one after another, so that who sees another one with a greater number was there before it.
 CREATE OR REPLACE FUNCTION announce(me bytea, new_record bytea, joins boolean, gone bytea[], gone_beats bigint[])
@@ -35,20 +39,23 @@ BEGIN
     RETURN QUERY SELECT * FROM member ORDER BY number;
 END $$;
 
--- Gives a member what is free, or its own. The epoch contains the time line: a standby that lagged behind when it was
--- promoted would else give an epoch that was given before, and let the old owner's appends pass.
+-- Gives a member what is free, or its own. A standby that lagged behind when it was promoted must not hand out an epoch
+-- again. Current nodes raise all epochs before they write to it; for nodes of earlier releases, the timeline does it.
 CREATE OR REPLACE FUNCTION acquire(shards integer[], new_owner bytea)
 RETURNS TABLE(shard integer, taken boolean, epoch bigint, head bigint, owner bytea) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
     free integer[];
+    now_timeline bigint := timeline();
+    least_epoch bigint := greatest((now_timeline - 1) << 32, (SELECT value FROM meta WHERE name = 'epoch_floor')
+        + ((now_timeline - (SELECT value FROM meta WHERE name = 'home_timeline')) << 16));
 BEGIN
     PERFORM FROM lease WHERE lease.shard = ANY(shards) ORDER BY lease.shard FOR NO KEY UPDATE;
     free := ARRAY(SELECT lease.shard FROM lease WHERE lease.shard = ANY(shards)
         AND EXISTS (SELECT FROM member WHERE member = new_owner)
         AND (lease.owner = new_owner OR NOT EXISTS (SELECT FROM member WHERE member = lease.owner)));
     PERFORM FROM shard WHERE shard.shard = ANY(free) ORDER BY shard.shard FOR NO KEY UPDATE;
-    UPDATE shard SET epoch = greatest(shard.epoch + 1, (timeline() - 1) << 32) WHERE shard.shard = ANY(free);
+    UPDATE shard SET epoch = greatest(shard.epoch + 1, least_epoch) WHERE shard.shard = ANY(free);
     UPDATE lease SET epoch = shard.epoch, owner = new_owner
         FROM shard WHERE shard.shard = lease.shard AND lease.shard = ANY(free);
     RETURN QUERY SELECT shard.shard, shard.shard = ANY(free), shard.epoch, shard.head,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["STEPS"]
+__all__ = ["REVISIONS", "STEPS"]
 
 _FIRST: Final = """
 CREATE TABLE meta(name text PRIMARY KEY, value bigint NOT NULL);
@@ -90,4 +90,18 @@ STEPS: Final = (_FIRST, _INBOX, _RUNS, _BATCHES)
 
 A step that was released stays as it is. Nodes of the release before run on while it is done, and after it: it adds, and
 leaves to a later one to take away. A function whose parameters change in name, or whose result does, is dropped here.
+"""
+
+_REPLICATION: Final = """
+ALTER TABLE inbox ADD CONSTRAINT names_too_long
+    CHECK (octet_length(type) + octet_length(id) + octet_length(command) <= 10000) NOT VALID;
+ALTER TABLE secret REPLICA IDENTITY FULL;
+ALTER TABLE form REPLICA IDENTITY FULL;
+"""
+"""Logical replication needs a replica identity for the two tables without a primary key. The functions of this
+revision work without the WAL functions and with any schema name."""
+
+REVISIONS: Final = (_REPLICATION,)
+"""Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
+nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.
 """

@@ -19,13 +19,7 @@ from typing import Final
 from actorkit.journal.postgres import events, forms, inbox, members, outbox, snapshots
 from actorkit.journal.postgres.migrations import STEPS
 
-__all__ = ["FUNCTIONS", "NAMES", "is_schema_name"]
-
-
-def is_schema_name(name: str) -> bool:
-    """True for names that need no quotes."""
-    return re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", name) is not None
-
+__all__ = ["FUNCTIONS", "NAMES"]
 
 FUNCTIONS: Final = "".join(table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms))
 """All server functions of this version. They are replaced after every migration."""

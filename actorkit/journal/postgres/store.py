@@ -1,32 +1,29 @@
 """A journal in PostgreSQL, for processes on any number of machines.
 
-Durable means what the server means by it: on its disk, and on that of a synchronous standby where it has one. Appends
-have a connection of their own, and so has the member, so that it announces itself whatever else is asked; the rest
-shares a few.
+Durable means what the server means by it: on its disk, and on that of a synchronous standby where it has one. All
+statements share one small pool, in which appends and heartbeats go first.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
-from itertools import starmap
-from typing import Any, Final
-
-import structlog
+from typing import Final
 
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
+from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres import events, forms, inbox, members, outbox, runs, snapshots
 from actorkit.journal.postgres import rows as postgres_rows
+from actorkit.journal.postgres.address import check_schema_name, parse_address
+from actorkit.journal.postgres.advertising import LOOPBACK, local_host
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.connections import Connection, Connections, Contradiction
-from actorkit.journal.postgres.migrations import STEPS
-from actorkit.journal.postgres.schema import FUNCTIONS, NAMES, is_schema_name
+from actorkit.journal.postgres.pool import Pool
+from actorkit.journal.postgres.servers import Servers
+from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -53,52 +50,28 @@ from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["PostgresJournal"]
 
-_log = structlog.get_logger("actorkit.journal")
-
-_SERVER_OLDEST: Final = 14
 _APPENDS_WAITING_MAX: Final = 64
-_SECRET_BYTES: Final = 32
-_MAY_CREATE = """SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
-    ELSE has_schema_privilege($1, 'CREATE') END"""
-_MAY_NOT = """
-    SELECT privilege || ' on ' || relname FROM pg_class, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
-        WHERE relnamespace = $1::regnamespace AND relname = ANY($2::text[]) AND NOT has_table_privilege(oid, privilege)
-    UNION ALL SELECT 'EXECUTE on ' || proname FROM pg_proc WHERE pronamespace = $1::regnamespace
-        AND proname = ANY($2::text[]) AND NOT has_function_privilege(oid, 'EXECUTE')
-    LIMIT 5"""
-_LOOPBACK = "127.0.0.1"
-
-
-def _address_on_the_way_to(server: str | None) -> str:
-    """Returns the address from which this machine reaches the server; a server of ``None`` is on this machine."""
-    if server is None or ip_address(server).is_loopback:
-        return _LOOPBACK
-    family = socket.AF_INET6 if ":" in server else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            # Nothing is sent: the system only chooses the way.
-            probe.connect((server, 9))
-        except OSError:
-            return _LOOPBACK
-        host: str = probe.getsockname()[0]
-    return f"[{host}]" if family == socket.AF_INET6 else host
 
 
 class PostgresJournal:
-    """A whole ``Store`` in one schema of a database. It may be opened again after ``close``."""
+    """A whole ``Store`` in one schema of a database. It may be opened again after ``close``.
+
+    ``schema`` overrides the URL's ``?schema=``; the default is ``actorkit``. ``password`` is called for each new
+    connection, for passwords that rotate or expire.
+    """
 
     def __init__(
         self,
         url: str,
         *,
-        schema: str = "actorkit",
+        schema: str | None = None,
         settings: PostgresSettings = PostgresSettings(),  # noqa: B008 - frozen
+        password: PasswordSource | None = None,
     ) -> None:
-        if not is_schema_name(schema):
-            raise ConfigurationError(f"the schema {schema!r} is not written in small letters, digits and _")
-        self._url = url
-        self._schema = schema
+        self._address = parse_address(url)
+        self._schema = (self._address.schema or "actorkit") if schema is None else check_schema_name(schema)
         self._settings = settings
+        self._password = password
         self.capabilities = Capabilities(
             durable=True,
             multi_process=True,
@@ -108,128 +81,99 @@ class PostgresJournal:
         )
         self.shards = 0
         self.secret = b""
-        self.local_host = _LOOPBACK
-        self._generation = 0
-        self._timeline = 1
-        self._rest = self._members = self._appends = self._inbox = self._connections(1)
+        self.revision = 0
+        """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
+        self.local_host = LOOPBACK
+        self._channel = ""
+        self._pool = self._new_pool()
+        self._pool.is_closed = True
+        self._rest = self._members = self._leases = self._appends = self._connections(1)
         self._appender: PostgresAppender | None = None
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
 
-    def _connections(self, most: int) -> Connections:
-        return Connections(self._url, self._schema, self._settings, most=most, newest=self._newest)
+    def _new_pool(self) -> Pool:
+        servers, size = (
+            Servers(self._address, self._schema, self._settings, self._password),
+            self._settings.connections_max,
+        )
+        return Pool(servers, self._settings, size=size, most=size + 2)
 
-    def _newest(self, timeline: int) -> int:
-        """The newest time line of which anybody has heard."""
-        if self.secret and timeline > self._timeline:
-            _log.warning("journal.promoted", timeline=timeline, hint="a standby has taken over")
-        self._timeline = max(timeline, self._timeline)
-        return self._timeline
+    def _connections(self, most: int, *, urgent: bool = False) -> Connections:
+        return Connections(self._pool, self._settings, most=most, urgent=urgent)
+
+    def _setup(self, connection: Connection) -> Setup:
+        return Setup(connection, self._address.place, self._schema)
 
     @property
     def generation(self) -> int:
-        """Grows while the journal is open, too: by each standby that was promoted."""
-        return self._generation + self._timeline - 1
+        """Grows while the journal is open, too: with each promotion, restore or major upgrade."""
+        return self._pool.servers.lineage.generation
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens it as the protocol says; raises ``ConfigurationError`` for what is no journal, or a newer one."""
         await self.close()
-        rest = self._connections(self._settings.connections_max)
-        meta = await rest.prepare(lambda connection: self._prepare(connection, shards))
-        check_finished(rest.place, meta["generation"], copy_of)
-        self.shards, self._generation, self.secret = meta["shards"], meta["generation"], meta["secret"]
-        # Two for the member: an acquisition may wait for appends, its announcements may not.
-        self._rest, self._members, self._appends = rest, self._connections(2), self._connections(1)
-        self._inbox = self._connections(1)
+        pool = self._pool = self._new_pool()
+        self._rest = self._connections(max(self._settings.connections_max - 1, 1))
+        try:
+            created, server = await self._rest.prepare(lambda connection: self._prepare(connection, shards, copy_of))
+            if created:
+                # The first write records where the journal lives, so that even the earliest dump says so.
+                await self._rest.write("SELECT 1")
+            assert pool.servers.host is not None
+            self.local_host = await local_host(pool.servers.host, server, timeout_s=self._settings.connect_timeout_s)
+        except BaseException:
+            await pool.close()
+            raise
+        # An acquisition may wait for appends, and a heartbeat must not wait for it.
+        self._appends, self._leases = self._connections(1, urgent=True), self._connections(1, urgent=True)
+        self._members = self._connections(2, urgent=True)
         self._appender = PostgresAppender(self._appends, shards=self.shards, settings=self._settings)
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
 
-    async def _prepare(self, connection: Connection, shards: int | None) -> dict[str, Any]:
-        """Creates the tables unless they are there, and returns what they say of themselves."""
-        place, schema = self._rest.place, self._schema
-        if connection.get_server_version().major < _SERVER_OLDEST:
-            raise ConfigurationError(f"{place}: PostgreSQL {_SERVER_OLDEST} or newer is needed")
-        if await connection.fetchval("SHOW fsync") == "off":
-            _log.warning(
-                "journal.not_durable", place=place, hint="the server runs with fsync=off: a power cut loses data"
-            )
-        async with connection.transaction():
-            if not await self._find(connection):
-                await self._create(connection, shards_of_new(shards))
-            meta: dict[str, Any] = dict(await connection.fetch("SELECT name, value FROM meta"))
-        self._check_version(meta["schema"])
-        if meta["schema"] < len(STEPS):
-            raise ConfigurationError(
-                f"{place} has version {meta['schema']} of the journal in {schema}, and this program needs {len(STEPS)}"
-                ": run `actorkit journal upgrade` with this URL; nodes that run go on meanwhile"
-            )
-        if missing := await connection.fetch(_MAY_NOT, schema, NAMES):
-            raise ConfigurationError(
-                f"{place}: the role {await connection.fetchval('SELECT current_user')} lacks "
-                f"{', '.join(row[0] for row in missing)} in {schema}: grant it SELECT, INSERT, UPDATE and DELETE on "
-                "all its tables, and EXECUTE on its functions"
-            )
+    async def _prepare(self, connection: Connection, shards: int | None, copy_of: int) -> tuple[bool, str | None]:
+        """Creates or checks the tables. Returns whether it has created them, and the server's own address."""
+        setup, read_only = self._setup(connection), self._address.read_only
+        if created := not await setup.find():
+            if read_only:
+                raise self._no_journal()
+            await setup.create(shards_of_new(shards))
+        meta = await setup.check(read_only=read_only)
         if shards is not None and meta["shards"] != shards:
             raise NamespaceMismatch("shards", meta["shards"], shards)
-        meta["secret"] = await connection.fetchval("SELECT secret FROM secret")
-        self.local_host = _address_on_the_way_to(await connection.fetchval("SELECT host(inet_server_addr())"))
-        return meta
+        check_finished(self._address.place, meta["generation"], copy_of)
+        self.shards, self.revision = meta["shards"], meta.get("revision", 0)
+        self.secret = await connection.fetchval("SELECT secret FROM secret")
+        self._channel = await connection.fetchval(inbox.CHANNEL, self._schema)
+        server = await connection.fetchval("SELECT host(inet_server_addr())")
+        if not read_only:
+            self.revision = await setup.try_to_revise(self.revision)
+        return created, server
 
-    async def _find(self, connection: Connection) -> bool:
-        """True if there is a journal. Whoever comes second finds what the first has made: that one is waited for."""
-        await connection.execute(f"SELECT pg_advisory_xact_lock(hashtext('actorkit {self._schema}'))")
-        return bool(await connection.fetchval("SELECT to_regclass($1) IS NOT NULL", f"{self._schema}.meta"))
-
-    def _check_version(self, version: int) -> None:
-        if version > len(STEPS):
-            raise ConfigurationError(
-                f"{self._rest.place} has version {version} of the journal in {self._schema}, and this program knows "
-                f"only {len(STEPS)}: install the newer version of actorkit that has upgraded it"
-            )
-
-    async def _create(self, connection: Connection, shards: int) -> None:
-        if not await connection.fetchval(_MAY_CREATE, self._schema):
-            raise ConfigurationError(
-                f"{self._rest.place} has no journal in {self._schema}, and the role "
-                f"{await connection.fetchval('SELECT current_user')} may not create one: run `actorkit journal init` "
-                "as one that may"
-            )
-        # Who may not create schemas may have been given one.
-        if not await connection.fetchval("SELECT to_regnamespace($1) IS NOT NULL", self._schema):
-            await connection.execute(f"CREATE SCHEMA {self._schema}")
-        await connection.execute("".join(STEPS) + FUNCTIONS)
-        await connection.execute(f"""
-            INSERT INTO meta VALUES ('schema', {len(STEPS)}), ('shards', {shards}), ('generation', 1),
-                ('joined', 0);
-            INSERT INTO shard SELECT n, 0, 0 FROM generate_series(0, {shards - 1}) AS n;
-            INSERT INTO lease SELECT n, 0, '' FROM generate_series(0, {shards - 1}) AS n""")  # noqa: S608 - numbers
-        await connection.execute("INSERT INTO secret VALUES ($1)", os.urandom(_SECRET_BYTES))
+    def _no_journal(self) -> ConfigurationError:
+        return ConfigurationError(
+            f"there is no journal in {self._schema} of {self._address.place}: `actorkit journal init` makes one"
+        )
 
     async def find(self) -> None:
-        if not await self._connections(1).prepare(self._find):
-            raise ConfigurationError(
-                f"there is no journal in {self._schema} of {self._rest.place}: `actorkit journal init` makes one"
-            )
+        if not await self._connections(1).prepare(lambda connection: self._setup(connection).find()):
+            raise self._no_journal()
 
     async def upgrade(self) -> None:
         """Brings the tables to this program's version, in one transaction; nodes of the version before may run."""
 
         async def upgrade(connection: Connection) -> None:
-            async with connection.transaction():
-                await self._find(connection)
-                version = await connection.fetchval("SELECT value FROM meta WHERE name = 'schema'")
-                self._check_version(version)
-                if version < len(STEPS):
-                    await connection.execute("".join(STEPS[version:]) + FUNCTIONS)
-                    await connection.execute("UPDATE meta SET value = $1 WHERE name = 'schema'", len(STEPS))
+            setup = self._setup(connection)
+            if not await setup.find():
+                raise self._no_journal()
+            await setup.upgrade()
 
         await self._connections(1).prepare(upgrade, may_last=True)
 
     async def close(self) -> None:
         self._appender = None
-        for connections in (self._appends, self._members, self._inbox, self._rest):
-            await connections.close()
+        await self._pool.close()
 
     # ------------------------------------------------------------------------------------------------------ journal
 
@@ -302,7 +246,9 @@ class PostgresJournal:
         chosen, next_us, empty = outbox.chosen_of(rows, until_us, limit)
         if empty:
             with suppress(JournalError):
-                await self._rest.write("SELECT tidy($1, $2)", [row[2] for row in empty], [row[3] for row in empty])
+                await self._rest.write(
+                    "SELECT {schema}.tidy($1, $2) WHERE {guard}", [row[2] for row in empty], [row[3] for row in empty]
+                )
         if not chosen:
             return DuePage([], next_us)
         columns = [[row[column] for row in chosen] for column in (2, 3, 4)]
@@ -323,7 +269,7 @@ class PostgresJournal:
         return [RefusedCall(id, sender.decode(), target.decode(), *rest) for id, sender, target, *rest in rows]
 
     async def retry_refused(self, id: int) -> bool:
-        return bool((await self._rest.write("SELECT retry_refused($1)", id))[0][0])
+        return bool((await self._rest.write("SELECT {schema}.retry_refused($1) WHERE {guard}", id))[0][0])
 
     async def drop_refused(self, id: int) -> bool:
         return bool(await self._rest.write("DELETE FROM refused WHERE id = $1 RETURNING id", id))
@@ -366,7 +312,7 @@ class PostgresJournal:
 
     async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
         arguments = _bytes(snapshot.stream), snapshot.sequence, snapshot.time_us, snapshot.payload, max(keep, 0)
-        await self._rest.write("SELECT save_snapshot($1, $2, $3, $4, $5)", *arguments)
+        await self._rest.write("SELECT {schema}.save_snapshot($1, $2, $3, $4, $5) WHERE {guard}", *arguments)
 
     async def load_snapshots(
         self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
@@ -386,7 +332,7 @@ class PostgresJournal:
     ) -> list[Presence]:
         still = [_bytes(other) for other, _ in gone], [beats for _, beats in gone]
         rows = await self._members.write(
-            "SELECT * FROM announce($1, $2, $3, $4, $5)", _bytes(member), record, joins, *still
+            "SELECT * FROM {schema}.announce($1, $2, $3, $4, $5) WHERE {guard}", _bytes(member), record, joins, *still
         )
         return [Presence(name.decode(), *rest) for name, *rest in rows]
 
@@ -394,14 +340,18 @@ class PostgresJournal:
         await self._members.write("DELETE FROM member WHERE member = $1", _bytes(member))
 
     async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
-        rows = await self._members.write("SELECT * FROM acquire($1, $2)", list(shards), _bytes(owner))
+        rows = await self._leases.write(
+            "SELECT * FROM {schema}.acquire($1, $2) WHERE {guard}", list(shards), _bytes(owner)
+        )
         answers: dict[int, Acquired | Held] = {}
         for shard, taken, epoch, head, holder in rows:
             answers[shard] = Acquired(shard, epoch, head) if taken else Held(shard, epoch, holder.decode())
         return [answers[shard] for shard in shards]
 
     async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
-        await self._members.write("SELECT release($1, $2, $3)", list(epochs), list(epochs.values()), _bytes(owner))
+        await self._leases.write(
+            "SELECT {schema}.release($1, $2, $3) WHERE {guard}", list(epochs), list(epochs.values()), _bytes(owner)
+        )
 
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         rows = await self._members.read(members.STATUS, None if shards is None else list(shards))
@@ -422,7 +372,7 @@ class PostgresJournal:
         )
 
     async def enter_release(self, digest: str) -> int:
-        number: int = (await self._rest.write("SELECT enter_release($1)", _bytes(digest)))[0][0]
+        number: int = (await self._rest.write("SELECT {schema}.enter_release($1) WHERE {guard}", _bytes(digest)))[0][0]
         return number
 
     async def forget_forms(self, type: str, event: str | None = None) -> int:
@@ -446,20 +396,26 @@ class PostgresJournal:
     # -------------------------------------------------------------------------------------------------------- inbox
 
     def watch_inbox(self, wake: Callable[[], None]) -> None:
-        self._inbox.on_notice(f"{self._schema}.inbox", wake)
+        self._rest.on_notice(self._channel, wake)
 
     async def last_posted(self) -> int:
-        number: int = (await self._inbox.read("SELECT coalesce(max(number), 0) FROM inbox"))[0][0]
+        number: int = (await self._rest.read("SELECT coalesce(max(number), 0) FROM inbox"))[0][0]
         return number
 
     async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
-        return list(starmap(Posted, await self._inbox.read(inbox.READ_INBOX, after, limit)))
+        return await inbox.read_inbox(self._rest, after, limit)
 
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
         numbers, shards, streams, calls, refusals = map(list, zip(*taken, strict=True))
         names = [_bytes(stream) for stream in streams]
-        await self._inbox.write(
-            "SELECT take_in($1, $2, $3, $4, $5, $6)", numbers, shards, names, calls, refusals, time_us
+        await self._rest.write(
+            "SELECT {schema}.take_in($1, $2, $3, $4, $5, $6) WHERE {guard}",
+            numbers,
+            shards,
+            names,
+            calls,
+            refusals,
+            time_us,
         )
 
 
