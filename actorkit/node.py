@@ -26,6 +26,7 @@ from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed
 from actorkit.ids import NodeId, PersistenceId
 from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus, Store
+from actorkit.journal.standby import StandbyStore, StandbyWatch
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.operations.draining import drained
@@ -34,7 +35,7 @@ from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
-from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.known_forms import KnownForms, read_forms
 from actorkit.persistence.published import Published
@@ -138,6 +139,10 @@ class ActorSystem:
         # Of two living nodes of one name only one may own anything, and a machine may have several without a name.
         self.node = NodeId(name or f"{socket.gethostname()}-{life[:4]}", life)
         self.counters = Counters()
+        self.standby = StandbyWatch()
+        """Whether the journal requires a standby, and has one; for experts."""
+        self._read_only = isinstance(self.store, StandbyStore) and self.store.read_only
+        self._forms = KnownForms()
         self._stage = _NOT_STARTED
         self._leaving = False
         self._has_served = False
@@ -187,7 +192,12 @@ class ActorSystem:
             self._open = opened.pop_all()
 
     async def _start(self, opened: AsyncExitStack) -> None:
-        forms = await self._open_store(opened)
+        forms = self._forms = await self._open_store(opened)
+        if self._read_only:
+            self._stage = ""
+            return
+        await self.standby.start(self.store)
+        opened.push_async_callback(self.standby.close)
         persistence = self.settings.persistence
         self.read_model = ReadModel(
             self.store,
@@ -316,7 +326,8 @@ class ActorSystem:
         """Opens the store, and checks the classes of this program against the events in it."""
         await self.store.open(self._wanted_shards)
         opened.push_async_callback(self.store.close)
-        forms, newer = await read_forms(self.store, declared_types(self._entities), owns=self._owns)
+        declared, owns = declared_types(self._entities), self._owns and not self._read_only
+        forms, newer = await read_forms(self.store, declared, owns=owns, read_only=self._read_only)
         if newer:
             _log.warning("node.newer_events", problems=newer[:_NEWER_SHOWN], count=len(newer), hint=_NEWER)
         return forms
@@ -331,7 +342,7 @@ class ActorSystem:
         """Lets calls in progress end, within bounds, gives everything up in order and closes the journal."""
         if self._stage:
             return
-        self._check_here()
+        self._check_here(reads=True)
         self._stage = "it is stopping"
         await self._open.aclose()
         self._stage = "it has stopped"
@@ -390,6 +401,10 @@ class ActorSystem:
             return self._stage
         if self._leaving:
             return "it is leaving"
+        if self._read_only:
+            return None
+        if self.standby.state.problem:
+            return self.standby.state.problem
         cluster = self.clustering.cluster
         if waits_for := cluster.joining_state:
             return f"it is joining the cluster: {waits_for}"
@@ -448,8 +463,11 @@ class ActorSystem:
         """
         if (version is None) == (time_us is None) or (version is not None and version < 0):
             raise ValueError("give either a version of at least 0, or a time in microseconds since 1970 UTC")
-        self._check_here()
-        entity_type = self._registered(cls)
+        self._check_here(reads=True)
+        if self._read_only:
+            self._forms.admit(entity_type := entity_type_of(cls))
+        else:
+            entity_type = self._registered(cls)
         past, _ = await read_past(
             self.store,
             entity_type,
@@ -475,15 +493,21 @@ class ActorSystem:
 
     async def shards(self) -> list[ShardStatus]:
         """Returns the owner of each shard, its epoch, and the position of its newest record."""
-        self._check_here()
+        self._check_here(reads=True)
         return await self.store.status()
 
-    def _check_here(self) -> None:
+    def _check_here(self, *, reads: bool = False) -> None:
         """Raises ``ConfigurationError`` before the start, and ``RuntimeError`` on another event loop than its own."""
-        self._check_started()
+        self._check_started(reads=reads)
         check_loop(self.loop, "this ActorSystem")
 
-    def _check_started(self) -> None:
+    def _check_started(self, *, reads: bool = False) -> None:
+        """``reads``: the caller only reads the journal, which a read-only system allows."""
+        if self._read_only and not reads:
+            raise ConfigurationError(
+                "this ActorSystem has read_only=true in its journal URL, so it offers only state_at() and shards(): "
+                "use the primary's URL for everything else"
+            )
         if self._stage == _NOT_STARTED:
             raise ConfigurationError("this ActorSystem has not been started: use it in `async with`, or await start()")
 
@@ -501,6 +525,7 @@ class ActorSystem:
         self, factory: Callable[[], Actor[M]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[M]:
         """Starts a plain actor at the top of the tree: no journal, no sharding, gone with the process."""
+        self._check_started()
         return self.runtime.spawn(factory, name, mailbox=mailbox)
 
 

@@ -22,6 +22,7 @@ from actorkit.cli.opened import (
     with_journal,
     with_store,
 )
+from actorkit.cli.replication import check_standby, diff, lag
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -104,7 +105,8 @@ def upgrade(url: str) -> None:
 def check(url: str) -> None:
     """Tells if this program can use the journal.
 
-    It ends with 1 where it cannot: where there is none, it has another version, or its role lacks a right.
+    It ends with 1 where it cannot: where there is none, it has another version, or its role lacks a right;
+    or where the journal requires a standby and has none.
     """
     store = store_of(url)
     if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:
@@ -116,6 +118,7 @@ def check(url: str) -> None:
 def _check(url: str) -> None:
     async def say(store: Store) -> None:
         click.echo("it fits")
+        await check_standby(store)
 
     with_journal(url, say)
 
@@ -300,3 +303,7 @@ def forget(url: str, type: str, event: str | None) -> None:
         click.echo(f"{count} forgotten")
 
     with_journal(url, work)
+
+
+for command in (lag, diff):
+    journal.add_command(command)

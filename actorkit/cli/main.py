@@ -17,7 +17,6 @@ from actorkit.cli.messages import messages
 from actorkit.cli.node import node
 from actorkit.cli.nodes import top
 from actorkit.cli.projections import letters, projection
-from actorkit.cli.replication import diff, lag
 from actorkit.cli.runs import runs
 from actorkit.errors import ActorkitError
 
@@ -68,5 +67,3 @@ for command in (
     journal,
 ):
     main.add_command(command)
-for command in (lag, diff):
-    journal.add_command(command)

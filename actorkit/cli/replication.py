@@ -10,9 +10,9 @@ from typing import Any, Final
 import click
 import msgspec
 
-from actorkit.cli.opened import as_json, store_of, with_journal
+from actorkit.cli.opened import as_json, store_of, with_journal, with_store
 from actorkit.journal.comparing import lag_of, lost_records
-from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.standby import StandbyStore
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import plain
@@ -40,23 +40,25 @@ def require(url: str, standby: bool | None) -> None:
     async def work(store: Store) -> None:
         if not isinstance(store, StandbyStore):
             raise click.ClickException("only a journal in PostgreSQL can have a standby")
+        if store.read_only:
+            raise click.ClickException("the URL has read_only=true: give the primary's URL without it")
         await store.require_standby(standby)
         await check_standby(store)
+        if not standby:
+            click.echo("no standby is required")
 
     with_journal(url, work)
 
 
 async def check_standby(store: Store) -> None:
-    """Prints the state of the standby requirement. Raises ``ClickException`` while it stops commands."""
-    if not isinstance(store, StandbyStore):
+    """Reports a standby requirement, if any. Raises ``ClickException`` while it stops commands."""
+    if not isinstance(store, StandbyStore) or store.read_only:
         return
     state = await store.standby_state()
     if state.problem:
         raise click.ClickException(state.problem)
     if state.required:
         click.echo(f"a standby is required; synchronous standbys connected: {state.connected}")
-    else:
-        click.echo("no standby is required")
 
 
 @click.command()
@@ -115,16 +117,19 @@ def diff(old: str, new: str) -> None:
 
 
 def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable[None]]) -> None:
-    async def with_second(one: Store) -> None:
+    async def both(one: KeptStore) -> None:
         other = store_of(second)
         try:
-            await other.find()
-            await other.open(None)
+            for store in (one, other):
+                if isinstance(store, StandbyStore):
+                    store.allow_standby()
+                await store.find()
+                await store.open(None)
             await work(one, other)
         finally:
             await other.close()
 
-    with_journal(first, with_second)
+    with_store(first, both)
 
 
 def _exported(record: Recorded) -> dict[str, Any]:

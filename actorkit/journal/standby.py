@@ -30,7 +30,14 @@ class StandbyState(NamedTuple):
 
 @runtime_checkable
 class StandbyStore(Protocol):
-    """A store that can refuse to acknowledge a write that no standby has."""
+    """A store with standbys: it can be read on one, and can refuse to acknowledge a write that none has."""
+
+    @property
+    def read_only(self) -> bool: ...
+
+    def allow_standby(self) -> None:
+        """Makes a closed store read-only if its URL names one server, so that this server may be a standby."""
+        ...
 
     async def standby_state(self) -> StandbyState: ...
 

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
+from actorkit.journal.standby import StandbyState, StandbyWatch
 from actorkit.journal.writer import GroupCommit
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.services import Counters
@@ -82,6 +83,7 @@ class Measured(Protocol):
     clustering: Clustering
     read_model: ReadModel
     runner: Runner
+    standby: StandbyWatch
 
 
 class NodeMetrics(Collector):
@@ -98,6 +100,7 @@ class NodeMetrics(Collector):
         node = self._node
         yield from _of_entities(node)
         yield from _of_the_journal(node.writer)
+        yield from _of_standbys(node.standby.state)
         yield from _of_deliveries(node.courier, node.runner)
         yield from _of_remoting(node.clustering.remoting)
         yield from _of_members(node.clustering.cluster)
@@ -141,6 +144,11 @@ def _of_the_journal(writer: GroupCommit) -> Iterator[Metric]:
     yield _counter("journal_bytes", "Content that was committed.", writer.bytes)
     yield _gauge("journal_queue", "Appends that wait for the next commit.", writer.queued)
     yield _gauge("journal_commit_seconds", "How long the last commit took.", writer.commit_last_s)
+
+
+def _of_standbys(state: StandbyState) -> Iterator[Metric]:
+    yield _gauge("journal_standby_required", "1 if the journal requires a synchronous standby.", state.required)
+    yield _gauge("journal_standbys", "Connected synchronous standbys, if one is required.", state.connected)
 
 
 def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:

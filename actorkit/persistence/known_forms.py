@@ -123,7 +123,7 @@ class KnownForms:
 
 
 async def read_forms(
-    store: Store, declared: Mapping[str, EntityType | None], *, owns: bool = True
+    store: Store, declared: Mapping[str, EntityType | None], *, owns: bool = True, read_only: bool = False
 ) -> tuple[KnownForms, list[str]]:
     """Checks a program against what the journal has; also tells what newer programs have stored that it cannot use.
 
@@ -146,7 +146,7 @@ async def read_forms(
     if entry not in found.releases and (owns or release is None):
         if owns and found.releases:
             await check_pending(store, declared)
-        number = await store.enter_release(entry)
+        number = len(found.releases) + 1 if read_only else await store.enter_release(entry)
         release = number if release is None else release
     assert release is not None
     return KnownForms(found.forms, release), newer

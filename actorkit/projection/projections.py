@@ -13,6 +13,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import KeptStore, Store
+from actorkit.journal.standby import StandbyStore
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
@@ -62,6 +63,9 @@ class Projections:
         self.engine = engine_of(url)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
         source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
+        if isinstance(source.store, StandbyStore) and source.store.read_only:
+            # A read-only system serves no shards.
+            source = _Apart(source.store)
         self._store = source.store if isinstance(events, str) else None
         """Open for this alone."""
         dialect, at_once, patience_s = self.engine.dialect.name, settings.tell_at_once, settings.tell_timeout_s
