@@ -317,8 +317,8 @@ class Drive:
         return step.is_command and execution.loop.next_timer_us is None
 
     def _is_too_long(self, execution: Execution) -> bool:
-        """True if the history is over its limit. A run that is cancelled or ends gets as much room again."""
-        counted = execution.told - max(self._extended_at, execution.winds_up_since or 0)
+        """True if the history is over its limit. A run that is cancelled or ends gets room to compensate each step."""
+        counted = execution.told - max(self._extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
     def _ask_signals(self) -> None:

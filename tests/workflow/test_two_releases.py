@@ -1,0 +1,39 @@
+"""Runs that 7f5fd7a starts and the working tree finishes, and the other way round."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.history import PROJECT, unpack_release
+
+pytestmark = pytest.mark.slow
+
+
+def play(release, directory, part):
+    done = subprocess.run(
+        [sys.executable, Path(__file__).with_name("two_releases.py"), f"sqlite:///{directory}/runs.db", part],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(release)},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_runs_of_7f5fd7a_continue_under_the_rules_that_they_began_with(tmp_path):
+    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+    assert play(released, tmp_path, "start") == [["child compensated", "first", "nag", "refund"], []]
+    assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["last"], "last"]]
+
+
+def test_7f5fd7a_reads_and_finishes_runs_of_the_working_tree(tmp_path):
+    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+    assert play(PROJECT, tmp_path, "start") == [["child compensated", "first", "nag"], []]
+    assert play(released, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
