@@ -163,6 +163,8 @@ class Execution(Follower):
         self._claim: Compensation | None = None
         """The compensation for the step that begins next."""
         self._defect_at = -1
+        self._is_cancelled_late = False
+        """True if a cancellation came after the function had ended, while its tasks and compensations wound up."""
         self._context = Context()
         self._main: asyncio.Task[Any] | None = None
 
@@ -190,7 +192,7 @@ class Execution(Follower):
                 raise Unfit("the code does not sleep where it slept before")
         elif outcome.is_cancel:
             self._wind_up()
-            main.cancel()
+            self._is_cancelled_late = not main.cancel()
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or step.digest != outcome.digest:
@@ -427,6 +429,9 @@ class Execution(Follower):
     def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
         if not self.is_closed:
             error = None if unwinding.cancelled() else unwinding.exception()
+            if isinstance(ending, Replaced) and self._is_cancelled_late:
+                # The cancellation is consumed, so the next round must not begin.
+                ending = BodyRefused(RunCancelled("the run was cancelled"))
             self.ending = ending if error is None else Failed(error)
 
     async def _unwind(self, *, undo_all: bool) -> None:

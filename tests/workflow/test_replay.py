@@ -191,7 +191,7 @@ async def long(run: Run) -> None:
         await run.do(act(str(number)), undo=take_back)
 
 
-@pytest.mark.parametrize(("command", "phase", "count"), [("go_on", "done", 15), ("cancel", "refused", 23)])
+@pytest.mark.parametrize(("command", "phase", "count"), [("go_on", "done", 15), ("cancel", "refused", 24)])
 async def test_a_run_that_is_held_for_its_length_can_be_continued_or_cancelled(actor_system, command, phase, count):
     system = await actor_system(settings=settings(outcomes_max=10))
     run = system.get(long, "r")

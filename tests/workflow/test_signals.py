@@ -179,6 +179,22 @@ async def test_replace_ends_a_committed_run_that_loops_with_again(actor_system):
     assert (await run.result(), effects) == ("new", ["old", "old", "new"])
 
 
+@workflow(name="signals-rounds")
+async def rounds(run: Run) -> None:
+    attempt = asyncio.create_task(run.do(slow("attempt", 100), undo=slow("compensation", 100)))
+    await asyncio.wait([attempt], timeout=1)
+    run.again(rounds)
+
+
+async def test_a_cancellation_between_two_rounds_ends_the_run(actor_system):
+    run = (await actor_system()).get(rounds, "r")
+    await run.start()
+    await asyncio.sleep(50)
+    await run.cancel()
+    await reaches(run, "refused")
+    assert effects == ["attempt cancelled", "compensation"]
+
+
 async def test_large_pending_signals_are_rejected_before_they_block_the_run(actor_system):
     run = (await actor_system()).get(offer, "r")
     await run.start(100)

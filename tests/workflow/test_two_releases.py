@@ -30,10 +30,12 @@ def play(release, directory, part):
 def test_runs_of_7f5fd7a_continue_under_the_rules_that_they_began_with(tmp_path):
     released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
     assert play(released, tmp_path, "start") == [["child compensated", "first", "nag", "refund"], []]
+    assert play(PROJECT, tmp_path, "signal") == [[], ["refused", "done", "done"]]
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["last"], "last"]]
 
 
-def test_7f5fd7a_reads_and_finishes_runs_of_the_working_tree(tmp_path):
+def test_7f5fd7a_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_new_rules(tmp_path):
     released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
     assert play(PROJECT, tmp_path, "start") == [["child compensated", "first", "nag"], []]
-    assert play(released, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
+    assert play(released, tmp_path, "signal") == [[], ["held", "done", "done"]]
+    assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]

@@ -1,8 +1,9 @@
-"""A program that 7f5fd7a and the working tree both run: ``python two_releases.py JOURNAL start|finish``."""
+"""A program that 7f5fd7a and the working tree both run: ``python two_releases.py JOURNAL start|signal|finish``."""
 
 import asyncio
 import json
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 
 from actorkit import ActorSystem, Rejected, Run, step, workflow
@@ -70,13 +71,13 @@ async def parent(run: Run) -> str:
     return await run.get(slow_child, run.id)()
 
 
-async def waiting(run):
-    while (await run.status()).phase != "waiting":
+async def waiting(run, phases=("waiting",)):
+    while (await run.status()).phase not in phases:
         await asyncio.sleep(0.01)
 
 
 async def main(journal, part):
-    async with ActorSystem(journal, shards=2) as system, asyncio.timeout(60):
+    async with ActorSystem(journal, shards=2) as system, asyncio.timeout(30):
         saga, nag = system.get(compensates_a_child, "r"), system.get(waits_again, "r")
         if part == "start":
             await asyncio.gather(saga.start(), nag.start(), system.get(parent, "r").start())
@@ -84,9 +85,16 @@ async def main(journal, part):
             await nag.signal(Go("first"))
             await waiting(nag)
             results = []
-        else:
+        elif part == "signal":
             for run in (saga, nag, system.get(slow_child, "r")):
                 await run.signal(Go("last"))
+            with suppress(Rejected):
+                # A node of 7f5fd7a needs it twice.
+                await nag.signal(Go("last"))
+            runs = (saga, nag, system.get(parent, "r"))
+            await asyncio.gather(*(waiting(run, ("done", "refused", "held")) for run in runs))
+            results = [(await run.status()).phase for run in runs]
+        else:
             ends = await asyncio.gather(
                 saga.result(), nag.result(), system.get(parent, "r").result(), return_exceptions=True
             )
