@@ -7,8 +7,9 @@ import gc
 import os
 import signal
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast, overload
 
@@ -48,8 +49,10 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.listening import Listening
+from actorkit.workflow.listing import RunListing
 from actorkit.workflow.runner import Runner
 
 __all__ = ["ActorSystem", "run"]
@@ -447,6 +450,23 @@ class ActorSystem:
             return cls.reference(self._ends, id)
         entity_type = self._registered(cls)
         return EntityReference(self.region, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
+
+    def runs(
+        self,
+        workflow: Workflow[..., Any],
+        *,
+        phase: str | Iterable[str] | None = None,
+        step: str | None = None,
+        started_before: datetime | None = None,
+    ) -> RunListing:
+        """The runs of a workflow, as in ``async for run in system.runs(order, phase="waiting")``, or by ``page``.
+
+        It reads the journal's table of runs and activates none of them. Raises ``ValueError`` for an unknown phase.
+        """
+        self._check_here()
+        if not isinstance(workflow, Workflow):
+            raise TypeError(f"{workflow!r} is not a workflow: pass a function marked with @workflow")
+        return RunListing(self.store, workflow.name, phase=phase, step=step, started_before=started_before)
 
     async def state_at(
         self,
