@@ -69,7 +69,9 @@ def runs(
     older: float | None,
     as_json: bool,
 ) -> None:
-    """List the workflow runs that match the options, or count all runs.
+    """List and manage workflow runs.
+
+    Without options it counts all runs by workflow and phase.
 
     The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. They need a
     running node.
@@ -111,6 +113,39 @@ def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
         return ()
 
     _act_on(wanted, names, cancel, "cancelled")
+
+
+@runs.command("terminate")
+@_names
+@click.option("--reason", default="", help="Stored with each run, and part of the error that its callers get.")
+@click.pass_obj
+def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None:
+    """End runs without running their code.
+
+    Lists the compensations that are left undone. A run that has any ends in the phase stuck.
+    """
+
+    async def terminate(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
+        return [f"not compensated: {each}" for each in await system.runner.terminate(pid, reason)]
+
+    _act_on(wanted, names, terminate, "terminated")
+
+
+@runs.command("rewind")
+@_names
+@click.option("--to", "step", required=True, metavar="STEP", help="Such as charge, charge#2 or Wallet.hold.")
+@click.option("--force", is_flag=True, help="Also drop entity commands and steps that have a compensation.")
+@click.pass_obj
+def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool) -> None:
+    """Take held runs back to a step.
+
+    The recorded outcomes from that step on are dropped and listed, and the run continues with the current code.
+    """
+
+    async def rewind(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
+        return [f"dropped {each}" for each in await system.runner.rewind(pid, step, force=force)]
+
+    _act_on(wanted, names, rewind, "rewound")
 
 
 async def _count(as_json: bool, store: Store) -> None:
