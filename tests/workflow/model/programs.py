@@ -1,0 +1,253 @@
+"""Workflow functions as data, and the interpreter that executes them on the reference model and on the real engine."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import Literal, TypeAlias
+from zlib import crc32
+
+import msgspec
+
+from actorkit import Rejected
+
+TICK_S = 100
+NEVER = 99
+"""A number of ticks that stands for a time beyond any date."""
+
+Undo: TypeAlias = Literal["", "call", "step", "rejected step", "by result"]
+
+
+class _Node(msgspec.Struct, tag=True, frozen=True, repr_omit_defaults=True):
+    pass
+
+
+class Step(_Node):
+    """A ``@step``. The kinds ``exhausted`` and ``kills`` have limited attempts, and every attempt fails at once."""
+
+    ticks: int = 1
+    kind: Literal["ok", "rejected", "flaky", "meets cancellation", "exhausted", "kills"] = "ok"
+    undo: Undo = ""
+
+
+class Call(_Node):
+    """A command of an entity."""
+
+    rejected: bool = False
+    undo: Undo = ""
+
+
+class Wait(_Node):
+    """Waits for a ``Ping``, or with ``about`` for an ``Approval``."""
+
+    about: str = ""
+
+
+class Sleep(_Node):
+    ticks: int = 1
+
+
+class Reject(_Node):
+    pass
+
+
+class Bug(_Node):
+    """A defect that the next deployment fixes. The reference model runs the fixed code."""
+
+
+class Series(_Node):
+    parts: tuple[Node, ...]
+
+
+class Parallel(_Node):
+    how: Literal["gather", "task group", "race", "as completed"]
+    parts: tuple[Node, ...]
+
+
+class Timeout(_Node):
+    ticks: int
+    part: Node
+
+
+class Catch(_Node):
+    """Goes on after a rejection or a timeout."""
+
+    part: Node
+
+
+class Finally(_Node):
+    part: Node
+    cleanup: Node
+
+
+class Pages(_Node):
+    """Executes ``part`` for both items of an async generator that has ``cleanup`` in a ``finally`` block."""
+
+    part: Node
+    cleanup: Node
+
+
+class Child(_Node):
+    program: Program
+    detached: bool = False
+    undo: Undo = ""
+
+
+Node: TypeAlias = (
+    Step | Call | Wait | Sleep | Reject | Bug | Series | Parallel | Timeout | Catch | Finally | Pages | Child
+)
+
+
+class Program(msgspec.Struct, frozen=True, repr_omit_defaults=True):
+    body: Node
+    after_commit: Node | None = None
+    again: int = 0
+    """How often the run calls ``again``."""
+
+
+class Timing(msgspec.Struct, frozen=True):
+    """Turns ticks into seconds, so that no two things happen at the same time."""
+
+    salt: int = 0
+    careful: bool = False
+    """True: sleep before everything that takes no time, and close async generators explicitly."""
+
+    def seconds(self, label, ticks):
+        return ticks * TICK_S + crc32(f"{self.salt} {label}".encode()) * 7919 % TICK_S
+
+
+class Job(msgspec.Struct, frozen=True):
+    """The argument of a run. Every label of its effects starts with ``name``."""
+
+    name: str
+    program: Program
+    timing: Timing
+
+
+class Interpreter:
+    """The workflow function. ``host`` supplies steps, entities, signals and children; everything else is asyncio."""
+
+    def __init__(self, host, job):
+        self._host = host
+        self._job = job
+        self._seen = []
+        self._committed = False
+
+    async def run(self):
+        """Returns everything that the function has seen, in order."""
+        job, program = self._job, self._job.program
+        self._main = asyncio.current_task()
+        await self._execute(program.body, job.name)
+        if program.after_commit is not None:
+            self._host.commit()
+            self._committed = True
+            await self._execute(Catch(program.after_commit), f"{job.name}.committed")
+        if program.again:
+            rest = msgspec.structs.replace(program, again=program.again - 1)
+            self._host.again(Job(f"{job.name}+", rest, job.timing))
+        return list(self._seen)
+
+    def _seconds(self, label, ticks):
+        if ticks == NEVER:
+            return (1e13, float("inf"))[len(label) // 2 % 2]
+        return self._job.timing.seconds(label, ticks)
+
+    @property
+    def _memo(self):
+        """Goes into each effect, so that a run without a result also shows what it has seen."""
+        return self._seen[-1] if self._seen else "nothing"
+
+    async def _execute(self, node, label):
+        host = self._host
+        if host.is_over:
+            # The scenario has ended, and the garbage collector runs a ``finally`` block.
+            return
+        if self._job.timing.careful and isinstance(node, Step | Call | Wait | Reject | Child):
+            await asyncio.sleep(self._seconds(f"before {label}", 1))
+        match node:
+            case Step(ticks, kind, undo):
+                await self._do(host.step(label, self._memo, self._seconds(label, ticks), kind), undo, label)
+            case Call(rejected, undo):
+                await self._do(host.call(label, self._memo, rejected), undo, label)
+            case Wait(about):
+                self._seen.append(f"{label} got signal {await host.wait(about)}")
+            case Sleep(ticks):
+                await asyncio.sleep(self._seconds(label, ticks))
+            case Reject():
+                raise Rejected(label)
+            case Bug():
+                # In another task, ``gather`` could swallow the defect, and then it would change the result.
+                if asyncio.current_task() is self._main:
+                    host.bug()
+            case Series(parts):
+                for number, part in enumerate(parts):
+                    await self._execute(part, f"{label}.{number}")
+            case Parallel(how, parts):
+                await self._parallel(how, [self._execute(part, f"{label}.{n}") for n, part in enumerate(parts)])
+            case Timeout(ticks, part):
+                async with asyncio.timeout(self._seconds(label, ticks)):
+                    await self._execute(part, f"{label}.t")
+            case Catch(part):
+                try:
+                    await self._execute(part, f"{label}.c")
+                except* (Rejected, TimeoutError):
+                    self._seen.append(f"{label} caught")
+            case Finally(part, cleanup):
+                try:
+                    await self._execute(part, f"{label}.try")
+                finally:
+                    await self._execute(cleanup, f"{label}.finally")
+            case Pages(part, cleanup):
+                await self._read_pages(part, cleanup, label)
+            case Child(program, detached, undo):
+                job = Job(f"{label}.child", program, self._job.timing)
+                if detached:
+                    await host.start_child(job)
+                else:
+                    await self._do(host.child(job), undo, label)
+
+    async def _do(self, call, undo, label):
+        host, name = self._host, f"undo {label}"
+        if not undo or self._committed:
+            result = await call
+        elif undo == "by result":
+            result = await host.do(call, undo=lambda got: host.step(name, str(got), self._seconds(name, 1), "ok"))
+        elif undo == "call":
+            result = await host.do(call, undo=host.call(name, "", False))
+        else:
+            kind = "ok" if undo == "step" else "rejected"
+            result = await host.do(call, undo=host.step(name, "", self._seconds(name, 1), kind))
+        self._seen.append(f"{label} returned {result}")
+
+    async def _parallel(self, how, parts):
+        if how == "gather":
+            await asyncio.gather(*parts)
+        elif how == "task group":
+            async with asyncio.TaskGroup() as group:
+                for part in parts:
+                    group.create_task(part)
+        elif how == "as completed":
+            for next_done in self._host.as_completed(parts):
+                await next_done
+        else:
+            tasks = [asyncio.create_task(part) for part in parts]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _read_pages(self, part, cleanup, label):
+        async def pages():
+            try:
+                yield 0
+                yield 1
+            finally:
+                await self._execute(cleanup, f"{label}.close")
+
+        if self._job.timing.careful:
+            async with aclosing(pages()) as opened:
+                async for page in opened:
+                    await self._execute(part, f"{label}.{page}")
+        else:
+            async for page in pages():
+                await self._execute(part, f"{label}.{page}")

@@ -1,0 +1,402 @@
+"""A scenario on the real engine: one node on virtual time, which crashes, restarts and evicts its runs."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+import msgspec
+
+from actorkit import (
+    ActorSystem,
+    Event,
+    PersistentActor,
+    Rejected,
+    Run,
+    State,
+    applies,
+    command,
+    field,
+    query,
+    step,
+    step_key,
+    workflow,
+)
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing.simulation.loop import SimulatedLoop
+from actorkit.testing.simulation.randomness import SeededRandomness, stream
+from actorkit.testing.systems import ALONE
+from tests.workflow.model.programs import Interpreter, Job
+from tests.workflow.model.scenarios import MAIN, MARGIN_S, Cancel, Effect, LateSignal, Observed, Replace
+
+_ATTEMPTS = 3
+_LATE_S = 4.0
+"""How long after a deadline a late signal is sent. Other faults delay the run by less."""
+_DOWN_S = 0.01
+_DEPLOYMENT_S = 0.3
+
+_trial = None
+"""The trial that is running. Steps and entities report to it."""
+
+
+@dataclass
+class Ping:
+    number: int
+
+
+@dataclass
+class Approval:
+    number: int
+
+
+class Noted(Event, name="noted"):
+    effect: int
+
+
+class Notes(State):
+    effects: list[int] = field(default_factory=list)
+
+    @applies(Noted)
+    def note(self, event: Noted) -> None:
+        self.effects.append(event.effect)
+
+
+class Ledger(PersistentActor[Notes, Noted], name="model-ledger"):
+    """A handler may run without its event being stored. Only the stored effects count."""
+
+    @command
+    def note(self, run: str, label: str, memo: str, rejected: bool) -> str:
+        if rejected:
+            raise Rejected(label)
+        self.emit(Noted(_trial.effect(run, f"call {label} after {memo}")))
+        return label
+
+    @query
+    def stored(self) -> list[int]:
+        return self.state.effects
+
+
+@step
+async def work(run: str, label: str, memo: str, seconds: float, kind: str) -> str:
+    return await _trial.service.work(run, label, memo, seconds, kind)
+
+
+@step(attempts=_ATTEMPTS)
+async def fail(run: str, label: str, kills: bool) -> str:
+    _trial.service.count_attempt(run, label)
+    if kills:
+        _trial.crash()
+        await asyncio.Future()
+    raise ConnectionError(label)
+
+
+@workflow(name="model-flow")
+async def flow(run: Run, job: bytes) -> list[str]:
+    return await Interpreter(_Host(run), msgspec.json.decode(job, type=Job)).run()
+
+
+class _Host:
+    """Gives the interpreter the real thing for each of its needs."""
+
+    def __init__(self, run):
+        self._run = run
+        self._loop = _trial.loop
+        self.do, self.commit = run.do, run.commit
+
+    @property
+    def is_over(self):
+        return self._loop.is_closed()
+
+    def step(self, label, memo, seconds, kind):
+        if kind in ("exhausted", "kills"):
+            return fail(self._run.id, label, kind == "kills")
+        return work(self._run.id, label, memo, seconds, kind)
+
+    def call(self, label, memo, rejected):
+        return self._run.get(Ledger, "all").note(self._run.id, label, memo, rejected)
+
+    async def wait(self, about):
+        return (await (self._run.wait(Approval, about=about) if about else self._run.wait(Ping))).number
+
+    def child(self, job):
+        return self._run.get(flow, job.name)(msgspec.json.encode(job))
+
+    def start_child(self, job):
+        return self._run.get(flow, job.name).start(msgspec.json.encode(job))
+
+    def as_completed(self, parts):
+        return asyncio.as_completed(parts)
+
+    def again(self, job):
+        self._run.again(flow, msgspec.json.encode(job))
+
+    def bug(self):
+        _trial.bug()
+
+
+@dataclass
+class _Request:
+    began_s: float
+    faults: int
+    """The number of faults before its latest attempt."""
+    failed: bool = False
+    finished: bool = False
+
+
+class _Service:
+    """The outside world. It honours idempotency keys: a repeated request joins the first one."""
+
+    def __init__(self, trial):
+        self._trial = trial
+        self._requests = {}
+        self._attempts = {}
+
+    async def work(self, run, label, memo, seconds, kind):
+        trial, now_s = self._trial, self._trial.loop.now_s
+        try:
+            key = step_key()
+        except RuntimeError:
+            trial.effect(run, f"{label} runs outside of its workflow")
+            return label
+        request = self._requests.get(key)
+        if request is None:
+            request = self._requests[key] = _Request(now_s, trial.faults)
+            trial.effect(run, f"begin {label} after {memo}")
+        elif request.finished and now_s > request.began_s + seconds + MARGIN_S:
+            trial.effect(run, f"{label} runs again long after it finished")
+        elif request.faults == trial.faults and not request.failed:
+            trial.effect(run, f"{label} runs again without a reason")
+        request.faults, request.failed = trial.faults, False
+        if kind in ("flaky", "meets cancellation") and now_s < request.began_s + seconds / 2:
+            await asyncio.sleep(request.began_s + seconds / 2 - now_s)
+            request.failed = True
+            raise ConnectionError(label) if kind == "flaky" else asyncio.CancelledError()
+        await asyncio.sleep(request.began_s + seconds - now_s)
+        if not request.finished:
+            request.finished = True
+            trial.effect(run, f"finish {label}")
+        if kind == "rejected":
+            raise Rejected(label)
+        return label
+
+    def count_attempt(self, run, label):
+        attempts = self._attempts[label] = self._attempts.get(label, 0) + 1
+        # The first interruption of a step does not count as an attempt.
+        if attempts > _ATTEMPTS + bool(self._trial.faults):
+            self._trial.effect(run, f"{label} has more than {_ATTEMPTS} attempts")
+            raise Rejected(label)
+        self._trial.happened()
+
+
+class _Journal(MemoryJournal):
+    async def append(self, batch):
+        _trial.happened()
+        return await super().append(batch)
+
+
+class Trial:
+    """Executes the scenario with the timing and the schedule of its model. The client lives in the node's process."""
+
+    def __init__(self, scenario, model):
+        self.loop = SimulatedLoop()
+        self.service = _Service(self)
+        self.observed = Observed()
+        self.faults = 0
+        self._scenario, self._model = scenario, model
+        self._journal = _Journal()
+        workflows = msgspec.structs.replace(ALONE.workflows, linger_s=scenario.linger_s, runs_max=scenario.runs_max)
+        self._settings = msgspec.structs.replace(ALONE, workflows=workflows)
+        self._script = [(0.0, -1, None), *model.schedule]
+        self._happenings = 0
+        self._systems = []
+        self._process = self._system = self._client = None
+        self._is_fixed = self._is_over = False
+        self._back_s = 0.0
+
+    def run(self):
+        global _trial
+        _trial = self
+        try:
+            self.loop.run_until_complete(self._supervise())
+        finally:
+            self._is_over = True
+            for system in self._systems:
+                with suppress(AttributeError):  # It has crashed while it started.
+                    system.runner.drop()
+            self.loop.close()
+        return self.observed
+
+    async def _supervise(self):
+        loop = self.loop
+        # As on a real event loop: an abandoned async generator is closed in a new task.
+        sys.set_asyncgen_hooks(firstiter=None, finalizer=self._close_generator)
+        self._start()
+        for at_s, _, action in self._script:
+            if isinstance(action, LateSignal):
+                loop.call_in(loop.world, at_s - 1, self._go_down_until, at_s + _LATE_S)
+        await asyncio.sleep(self._model.end_s)
+        self._is_over = True
+        await asyncio.sleep(MARGIN_S)
+        inspection = loop.start_in(self._process, self._inspect(), name="inspection")
+        await asyncio.sleep(MARGIN_S)
+        inspection.result()
+
+    def _close_generator(self, generator):
+        if not self.loop.is_closed():
+            self.loop.create_task(generator.aclose())
+
+    async def _inspect(self):
+        observed, system = self.observed, self._system
+        stored = await system.get(Ledger, "all").stored()
+        observed.effects = [
+            effect
+            for number, effect in enumerate(observed.effects)
+            if not effect.what.startswith("call ") or number in stored
+        ]
+        for id in self._model.runs:
+            run = system.get(flow, id)
+            status = await run.status()
+            phase = "open" if status.phase in ("running", "waiting") else status.phase
+            result = await run.result() if phase == "done" else status.why if phase == "held" else None
+            observed.endings[id] = phase, result
+
+    def effect(self, run, what):
+        self.observed.effects.append(Effect(self.loop.now_s, run, what))
+        self.happened()
+        return len(self.observed.effects) - 1
+
+    # The node and its client.
+
+    def _start(self):
+        if self.loop.now_s < self._back_s:
+            self.loop.call_in(self.loop.world, self._back_s - self.loop.now_s + 1e-6, self._start)
+            return
+        self._process = self.loop.new_process("node")
+        self._client = self.loop.start_in(self._process, self._live(), name="node")
+
+    async def _live(self):
+        # This stands in for the wait until the lease of the crashed node expires.
+        await self._journal.open(1)
+        for presence in await self._journal.announce("", b""):
+            await self._journal.depart(presence.member)
+        name = f"node-{len(self._systems)}"
+        system = ActorSystem(
+            self._journal,
+            name=name,
+            entities=[Ledger, flow.runs],
+            settings=self._settings,
+            clock=self.loop.world.clock,
+            randomness=SeededRandomness(stream(0, name)),
+            operations="",
+        )
+        self._systems.append(system)
+        await system.start()
+        self._system = system
+        run = system.get(flow, MAIN)
+        async with asyncio.TaskGroup() as group:
+            awaiting = group.create_task(self._await_result(run)) if self._is_started else None
+            while self._script:
+                at_s, index, action = self._script[0]
+                await asyncio.sleep(at_s - self.loop.now_s)
+                if isinstance(action, Replace):
+                    awaiting.cancel()
+                    self.observed.awaited = None
+                await self._act(run, index, action)
+                del self._script[0]
+                if action is None or isinstance(action, Replace):
+                    awaiting = group.create_task(self._await_result(run))
+
+    @property
+    def _is_started(self):
+        return not self._script or self._script[0][2] is not None
+
+    async def _await_result(self, run):
+        if self.observed.awaited is None:
+            try:
+                self.observed.awaited = await run.result()
+            except Rejected:
+                self.observed.awaited = "rejected"
+
+    async def _act(self, run, index, action):
+        def job(name, program):
+            return msgspec.json.encode(Job(name, program, self._model.timing))
+
+        if action is None:
+            await run.start(job(MAIN, self._scenario.program))
+            return
+        once = {"idempotency_key": f"action-{index}"}
+        if isinstance(action, Cancel):
+            send = run.cancel.options(**once)
+        elif isinstance(action, Replace):
+            send = partial(run.replace.options(**once), job(f"{MAIN}{index}", action.program))
+        elif getattr(action, "about", ""):
+            send = partial(run.signal.options(**once), Approval(index), about=action.about)
+        else:
+            send = partial(run.signal.options(**once), Ping(index))
+        try:
+            await send()
+            await send()
+            accepted = True
+        except Rejected:
+            accepted = False
+        if not isinstance(action, LateSignal):
+            # A late signal may find the run before or after its end.
+            self.observed.accepted[index] = accepted
+
+    # Faults.
+
+    def happened(self):
+        """Counts a write or an effect, and arms the faults that follow it."""
+        expected = 2 * (len(self._model.observed.effects) + len(self._model.schedule)) + 3
+        for fault in self._scenario.faults:
+            if fault.after % expected == self._happenings:
+                if fault.delay_s:
+                    self.loop.call_in(self.loop.world, fault.delay_s, self._strike, fault.kind)
+                else:
+                    self._process.at_step = self._process.steps + fault.turns, partial(self._strike, fault.kind)
+        self._happenings += 1
+
+    def _strike(self, kind):
+        if self._is_over:
+            return
+        if kind == "crash":
+            self.crash()
+        elif self._system is not None:
+            self.faults += 1
+            self.loop.start_in(self._process, self._restart() if kind == "restart" else self._evict(), name=kind)
+
+    def crash(self):
+        if self._process.alive:
+            self.faults += 1
+            self._system = None
+            self.loop.crash(self._process)
+            self.loop.call_in(self.loop.world, _DOWN_S, self._start)
+
+    async def _restart(self):
+        system, self._system = self._system, None
+        if system is not None:
+            self._client.cancel()
+            await system.stop()
+            self.crash()
+
+    async def _evict(self):
+        if self._system is not None:
+            self.faults += 1
+            self._system.runner.evicted(self._system.region.shards[0])
+
+    def _go_down_until(self, back_s):
+        self._back_s = back_s
+        self.crash()
+
+    def bug(self):
+        if not self._is_fixed:
+            self.loop.call_in(self.loop.world, _DEPLOYMENT_S, self._deploy_fix)
+            raise KeyError("a defect")
+
+    def _deploy_fix(self):
+        if not self._is_fixed:
+            self._is_fixed = True
+            self.crash()

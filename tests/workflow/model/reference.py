@@ -1,0 +1,415 @@
+"""The reference model: a workflow function under plain asyncio, in a process that never dies.
+
+It imports nothing from ``actorkit.workflow``. It has no journal and no replay: a run is a task, and a step is a sleep.
+
+Plain asyncio leaves the order of simultaneous events open, and so does the engine. The model therefore raises
+``Ambiguous`` when two independent events come too close, and the caller tries another ``Timing``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from itertools import pairwise
+
+from actorkit.errors import Rejected, SimulationStuck, StepFailed
+from actorkit.testing.simulation.loop import SimulatedLoop
+from tests.workflow.model.programs import TICK_S, Interpreter, Job
+from tests.workflow.model.scenarios import MAIN, MARGIN_S, Cancel, Effect, LateSignal, Observed, Replace
+
+_LATENCY_S = 0.001
+_END_OF_TIME_S = 1e9
+
+_current = ContextVar("execution", default=None)
+
+
+class Ambiguous(Exception):
+    """The scenario has more than one right outcome."""
+
+
+class _Again(BaseException):
+    pass
+
+
+class _Loop(SimulatedLoop):
+    """Virtual time. It records all timers, and which run each task belongs to."""
+
+    def __init__(self, model):
+        super().__init__(time_max_s=_END_OF_TIME_S)
+        self._model = model
+
+    def create_task(self, coro, **options):
+        task = super().create_task(coro, **options)
+        if "context" not in options and (execution := _current.get()) is not None:
+            execution.tasks.append(task)
+        return task
+
+    def call_at(self, when, callback, *args, context=None):
+        """A timer of the workflow function."""
+        execution = _current.get()
+
+        def fire():
+            callback(*args)
+            self._model.timer_fired(execution)
+
+        self._model.note_event(when)
+        return super().call_at(when, fire, context=context)
+
+    def pause_for(self, seconds):
+        """A timer of the model."""
+        future = self.create_future()
+        super().call_at(self.now_s + seconds, lambda: future.done() or future.set_result(None))
+        return future
+
+
+class Model:
+    """Executes a scenario. Afterwards it holds what was ``observed``, and the ``schedule`` of the script."""
+
+    def __init__(self, scenario, timing):
+        self.timing = timing
+        self.loop = _Loop(self)
+        self.observed = Observed()
+        self.schedule = []
+        """The time, the index and the action for each action that was sent."""
+        self.runs = {}
+        self.ambiguity = None
+        self._events_s = [0.0]
+        self._late = None
+        self._script = scenario.script
+        main = self.loop.create_task(self._begin(scenario.program))
+        with suppress(SimulationStuck):
+            self.loop.run_forever()
+        main.result()
+        self._conclude()
+
+    async def _begin(self, program):
+        sys.set_asyncgen_hooks(firstiter=None, finalizer=self._generator_abandoned)
+        self.runs[MAIN] = _Run(self, MAIN, Job(MAIN, program, self.timing))
+        timed = []
+        for index, action in enumerate(self._script):
+            if isinstance(action, LateSignal):
+                self._late = index, action
+            else:
+                timed.append((self.timing.seconds(f"action {index}", action.tick), index, action))
+        for at_s, index, action in sorted(timed):
+            await self.take(at_s - self.loop.now_s)
+            self.observed.accepted[index] = self._act(index, action)
+
+    def _act(self, index, action):
+        self.schedule.append((self.loop.now_s, index, action))
+        run = self.runs[MAIN]
+        if isinstance(action, Replace):
+            return run.replace(Job(f"{MAIN}{index}", action.program, self.timing))
+        return run.cancel() if isinstance(action, Cancel) else run.signal(getattr(action, "about", ""), index)
+
+    def _conclude(self):
+        events_s = sorted(at_s for at_s in self._events_s if at_s < _END_OF_TIME_S)
+        self.end_s = events_s[-1] + TICK_S
+        if any(later - earlier < MARGIN_S for earlier, later in pairwise(events_s)):
+            self.ambiguity = "two timers are too close"
+        observed = self.observed
+        observed.endings = {id: run.ending for id, run in self.runs.items()}
+        phase, result = observed.endings[MAIN]
+        observed.awaited = {"open": None, "done": result}.get(phase, "rejected")
+        ambiguity = self.ambiguity
+        self.loop.close()
+        if ambiguity is not None:
+            raise Ambiguous(ambiguity)
+
+    def _generator_abandoned(self, _generator):
+        self.ambiguity = "the garbage collector decides when an async generator is closed"
+
+    def note_event(self, at_s):
+        self._events_s.append(at_s)
+
+    def take(self, seconds):
+        self.note_event(self.loop.now_s + seconds)
+        return self.loop.pause_for(seconds)
+
+    def timer_fired(self, execution):
+        if self._late is not None and execution.run.id == MAIN and self.loop.now_s > self._late[1].tick * TICK_S:
+            late, self._late = self._late, None
+            self.loop.pause_for(_LATENCY_S / 10).add_done_callback(lambda _: self._act(*late))
+
+    def spawn(self, coroutine):
+        """Starts a task that belongs to no run."""
+        return self.loop.create_task(coroutine, context=Context())
+
+
+class _Run:
+    """One id. ``again`` and ``replace`` give it another ``_Execution``."""
+
+    def __init__(self, model, id, job):
+        self.model = model
+        self.id = id
+        self._begin(job)
+
+    def _begin(self, job):
+        self.ending = "open", None
+        self.signals = []
+        self._successor = None
+        self._execution = _Execution(self, job)
+        self.task = self.model.spawn(self._live())
+
+    async def _live(self):
+        while True:
+            phase, result = await self._execution.execute()
+            if self._successor is not None:
+                (job, self.signals), self._successor = self._successor, None
+                self._execution = _Execution(self, job)
+            elif phase == "again":
+                self._execution = _Execution(self, result, cancelled=self._execution.cancel_is_pending)
+            else:
+                self.ending = phase, result
+                return
+
+    @property
+    def is_open(self):
+        return self.ending[0] == "open"
+
+    def signal(self, about, value):
+        if not self.is_open:
+            return False
+        if self._successor is not None:
+            self._successor[1].append((about, value))
+            return True
+        waits = [(wanted, future) for wanted, future in self._execution.waits if not future.done()]
+        for wanted, future in waits:
+            if wanted == about:
+                future.set_result(value)
+                return True
+        if about and any(wanted for wanted, _ in waits):
+            return False
+        self.signals.append((about, value))
+        return True
+
+    def cancel(self):
+        if self.is_open and self._successor is not None:
+            self.model.ambiguity = "a cancellation may mean the replaced run or the new one"
+        return self.is_open and self._execution.cancel()
+
+    def replace(self, job):
+        if not self.is_open:
+            self._begin(job)
+        else:
+            if self._successor is not None:
+                self.model.ambiguity = "a run is replaced before it has begun"
+            self._execution.cancel()
+            self._successor = job, []
+        return True
+
+
+class _Compensation:
+    def __init__(self, undo):
+        self.undo = undo
+        self.taken = False
+        self.outcome = None
+        """A task that gives the step's result, or raises its rejection."""
+
+
+class _Execution:
+    """One execution of the workflow function, and the host of its interpreter."""
+
+    def __init__(self, run, job, *, cancelled=False):
+        self.run = run
+        self.tasks = []
+        self.waits = []
+        self.cancel_is_pending = cancelled
+        self._model = run.model
+        self._job = job
+        self._main = None
+        self._committed = False
+        self._compensations = []
+        self._abandoned_children = []
+        self._in_flight = []
+
+    def cancel(self):
+        if self._committed:
+            return False
+        if self._main is None or not self._main.cancel():
+            self.cancel_is_pending = True
+        return True
+
+    async def execute(self):
+        """Returns the phase, and the result or the next job."""
+        if self.cancel_is_pending:
+            return "refused", None
+        _current.set(self)
+        self._main = asyncio.create_task(Interpreter(self, self._job).run())
+        await asyncio.wait([self._main])
+        try:
+            phase, result = "done", self._main.result()
+        except _Again as again:
+            phase, result = "again", again.args[0]
+        except (Rejected, TimeoutError, asyncio.CancelledError, BaseExceptionGroup):
+            phase, result = "refused", None
+        while left := [task for task in self.tasks if not task.done()]:
+            for task in left:
+                task.cancel()
+            await asyncio.wait(left)
+        if self._abandoned_children:
+            await asyncio.wait(self._abandoned_children)
+        complete = await self._compensate(everything=phase == "refused")
+        return "stuck" if phase == "refused" and not complete else phase, result
+
+    async def _compensate(self, *, everything):
+        complete = True
+        for entry in reversed(self._compensations):
+            if entry.taken and not everything:
+                continue
+            try:
+                result = None if entry.outcome is None else await entry.outcome
+            except StepFailed:
+                if callable(entry.undo):
+                    complete = False
+                    continue
+            except Rejected:
+                continue
+            try:
+                await (entry.undo(result) if callable(entry.undo) else entry.undo)
+            except Rejected:
+                complete = False
+        return complete
+
+    async def _latency(self, kind):
+        """Stands for the short, unknown time that the engine needs. Only the beginnings of steps may overlap."""
+        if self._in_flight and {kind, *self._in_flight} != {"begin"}:
+            self._model.ambiguity = f"{kind} races with {self._in_flight}"
+        self._in_flight.append(kind)
+        try:
+            await self._model.loop.pause_for(_LATENCY_S)
+        except asyncio.CancelledError:
+            self._model.ambiguity = f"{kind} races with a cancellation"
+            raise
+        finally:
+            self._in_flight.remove(kind)
+
+    def _effect(self, what):
+        self._model.observed.effects.append(Effect(self._model.loop.now_s, self.run.id, what))
+
+    # What the interpreter uses.
+
+    @property
+    def is_over(self):
+        return self._model.loop.is_closed()
+
+    def step(self, *args):
+        return _Deferred(self._step, *args)
+
+    async def _step(self, label, memo, seconds, kind):
+        if kind in ("exhausted", "kills"):
+            await self._latency("failure")
+            raise StepFailed(label)
+        await self._latency("begin")
+        self._effect(f"begin {label} after {memo}")
+        await self._model.take(seconds)
+        self._effect(f"finish {label}")
+        if kind == "rejected":
+            raise Rejected(label)
+        return label
+
+    def call(self, *args):
+        return _Deferred(self._call, *args)
+
+    async def _call(self, label, memo, rejected):
+        await self._latency("call")
+        if rejected:
+            raise Rejected(label)
+        self._effect(f"call {label} after {memo}")
+        return label
+
+    async def wait(self, about):
+        signals = self.run.signals
+        stored = next((signal for signal in signals if signal[0] == about), None)
+        if stored is not None:
+            signals.remove(stored)
+            value = stored[1]
+        else:
+            future = self._model.loop.create_future()
+            self.waits.append((about, future))
+            value = await future
+        await self._latency("signal")
+        return value
+
+    async def do(self, call, *, undo):
+        entry = _Compensation(undo)
+        self._compensations.append(entry)
+        if call.function == self._child:
+            result = await self._child(*call.args, entry)
+        elif callable(undo):
+            # The compensation needs the result, so the step goes on when nobody waits for it any more.
+            entry.outcome = self._model.spawn(call.begin())
+            try:
+                result = await asyncio.shield(entry.outcome)
+            except asyncio.CancelledError:
+                if self._in_flight:
+                    self._model.ambiguity = "a step is abandoned while it begins"
+                raise
+        else:
+            try:
+                result = await call
+            except Rejected as rejection:
+                if not isinstance(rejection, StepFailed):
+                    self._compensations.remove(entry)
+                raise
+        entry.taken = True
+        return result
+
+    async def start_child(self, job):
+        await self._latency("start")
+        run = self._model.runs[job.name] = _Run(self._model, job.name, job)
+        return run
+
+    def child(self, job):
+        return _Deferred(self._child, job)
+
+    async def _child(self, job, compensation=None):
+        child = await self.start_child(job)
+        outcome = self._model.spawn(_result_of(child))
+        if compensation is not None:
+            compensation.outcome = outcome
+        try:
+            await asyncio.wait([outcome])
+        except asyncio.CancelledError:
+            child.cancel()
+            self._abandoned_children.append(outcome)
+            raise
+        await self._latency("child")
+        return outcome.result()
+
+    def as_completed(self, parts):
+        # Given coroutines, asyncio starts them in the order of a set.
+        return asyncio.as_completed([asyncio.create_task(part) for part in parts])
+
+    def commit(self):
+        self._committed = True
+        self._compensations = [entry for entry in self._compensations if not entry.taken]
+
+    def again(self, job):
+        raise _Again(job)
+
+    def bug(self):
+        """The model runs the fixed code."""
+
+
+class _Deferred:
+    """A call that begins when it is awaited, and may never be."""
+
+    def __init__(self, function, *args):
+        self.function, self.args = function, args
+
+    def begin(self):
+        return self.function(*self.args)
+
+    def __await__(self):
+        return self.begin().__await__()
+
+
+async def _result_of(run):
+    await run.task
+    phase, result = run.ending
+    if phase != "done":
+        raise Rejected(run.id)
+    return result

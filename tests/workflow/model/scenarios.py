@@ -1,0 +1,166 @@
+"""Scenarios: a workflow function, what others do to its run and when, and what happens to the node meanwhile."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+import msgspec
+from hypothesis import strategies as st
+
+from tests.workflow.model.programs import (
+    NEVER,
+    Bug,
+    Call,
+    Catch,
+    Child,
+    Finally,
+    Pages,
+    Parallel,
+    Program,
+    Reject,
+    Series,
+    Sleep,
+    Step,
+    Timeout,
+    Wait,
+)
+
+MAIN = "main"
+"""The id of the run that the script addresses."""
+MARGIN_S = 10.0
+"""Independent events are at least this far apart. All faults of a scenario together delay a run by less."""
+
+
+class _Data(msgspec.Struct, frozen=True, repr_omit_defaults=True):
+    pass
+
+
+class Signal(_Data):
+    """``tick`` is the time since the start of the run. Every action is sent twice, with one idempotency key."""
+
+    tick: int
+    about: str = ""
+
+
+class LateSignal(_Data):
+    """The node is down when the run's first timer after ``tick`` is due. A ``Ping`` is sent as soon as it is back."""
+
+    tick: int
+
+
+class Cancel(_Data):
+    tick: int
+
+
+class Replace(_Data):
+    tick: int
+    program: Program
+
+
+class Fault(_Data):
+    """Strikes after a write or an effect, which ``after`` selects, plus a delay and some turns of the event loop."""
+
+    kind: Literal["crash", "restart", "eviction"]
+    after: int
+    delay_s: float = 0.0
+    turns: int = 0
+
+
+class Scenario(_Data):
+    program: Program
+    script: tuple[Signal | LateSignal | Cancel | Replace, ...] = ()
+    faults: tuple[Fault, ...] = ()
+    linger_s: float = 5.0
+    runs_max: int = 100
+
+
+class Effect(NamedTuple):
+    """Something that the outside world or an entity has seen."""
+
+    at_s: float
+    run: str
+    what: str
+
+
+class Observed(msgspec.Struct):
+    """Everything that is compared."""
+
+    effects: list[Effect] = []
+    accepted: dict[int, bool] = {}
+    """Whether each action of the script was accepted, by its index."""
+    endings: dict[str, tuple[str, object]] = {}
+    """The phase and the result of each run, by its id. The phase of an unfinished run is ``open``."""
+    awaited: object = None
+    """What ``result()`` gave the caller who started the run, or who replaced it last."""
+
+
+def _tuples(items, fewest, most):
+    return st.lists(items, min_size=fewest, max_size=most).map(tuple)
+
+
+_ticks = st.integers(1, 3)
+_long_ticks = st.sampled_from([1, 2, 3, 1, 2, 3, 5, NEVER])
+_about = st.sampled_from(["", "", "", "x", "y"])
+_undo = st.sampled_from(["", "", "call", "step", "by result", "by result", "rejected step"])
+_step_kind = st.sampled_from([*["ok"] * 6, "rejected", "flaky", "flaky", "meets cancellation", "exhausted", "kills"])
+_how = st.sampled_from(["gather", "task group", "race", "as completed"])
+
+_LEAVES = [*[Step] * 6, *[Wait] * 4, *[Call] * 3, Sleep, Sleep, Reject, Bug]
+_BRANCHES = [*[Series] * 4, *[Parallel] * 4, *[Timeout] * 3, Catch, Finally, Finally, Pages, Child, Child]
+
+
+def _node(draw, depth):
+    kind = draw(st.sampled_from(_LEAVES + _BRANCHES * depth))
+    if kind is Step:
+        return Step(draw(_ticks), draw(_step_kind), draw(_undo))
+    if kind is Call:
+        return Call(draw(st.integers(0, 7)) == 7, draw(_undo))
+    if kind is Wait:
+        return Wait(draw(_about))
+    if kind is Sleep:
+        return Sleep(draw(_long_ticks))
+    if kind is Series or kind is Parallel:
+        parts = tuple(_node(draw, depth - 1) for _ in range(draw(st.integers(2, 3))))
+        return Series(parts) if kind is Series else Parallel(draw(_how), parts)
+    if kind is Timeout:
+        timeout = Timeout(draw(_long_ticks), _node(draw, depth - 1))
+        return Catch(timeout) if draw(st.integers(0, 3)) < 3 else timeout
+    if kind is Catch:
+        return Catch(_node(draw, depth - 1))
+    if kind is Finally or kind is Pages:
+        return kind(_node(draw, depth - 1), _node(draw, min(depth - 1, 1)))
+    if kind is Child:
+        return Child(_program(draw, depth - 1), draw(st.integers(0, 3)) == 3, draw(_undo))
+    return kind()
+
+
+def _program(draw, depth):
+    parts = tuple(_node(draw, depth) for _ in range(draw(st.integers(1, 2))))
+    after_commit = _node(draw, max(depth - 1, 0)) if draw(st.integers(0, 3)) == 3 else None
+    return Program(parts[0] if len(parts) == 1 else Series(parts), after_commit, draw(st.sampled_from([0, 0, 0, 1, 2])))
+
+
+def _action(draw):
+    kind = draw(st.sampled_from([*[Signal] * 5, Cancel, Replace]))
+    tick = draw(st.integers(1, 12))
+    if kind is Signal:
+        return Signal(tick, draw(_about))
+    return Cancel(tick) if kind is Cancel else Replace(tick, _program(draw, 1))
+
+
+_fault = st.builds(
+    Fault,
+    kind=st.sampled_from(["crash", "crash", "restart", "eviction"]),
+    after=st.integers(0, 40),
+    delay_s=st.sampled_from([0.0, 0.0, 0.03, 2.0]),
+    turns=st.integers(0, 12),
+)
+
+
+@st.composite
+def scenarios(draw, depth=2):
+    program = _program(draw, depth)
+    script = [_action(draw) for _ in range(draw(st.integers(0, 5)))]
+    if draw(st.integers(0, 3)) == 3:
+        script.append(LateSignal(draw(st.integers(0, 4))))
+    return Scenario(program, tuple(script), draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0])))

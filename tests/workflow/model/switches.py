@@ -1,0 +1,200 @@
+"""The model test is tested: each switch removes one fix from the engine, and has a scenario that then differs.
+
+Faults that have no counterpart under plain asyncio have no switch here, and are tested in ``tests/workflow``: results
+that cannot be stored, step names, long histories, versions, ``status()``, ``terminate`` and ``rewind``.
+"""
+
+from __future__ import annotations
+
+import inspect
+import textwrap
+from collections.abc import Callable
+from contextlib import contextmanager
+from itertools import count
+from typing import NamedTuple
+from unittest.mock import patch
+
+from actorkit.persistence.entity import Entity
+from actorkit.workflow.body_loop import BodyLoop
+from actorkit.workflow.children import Child as ChildAwait
+from actorkit.workflow.compensations import Compensation, Compensations
+from actorkit.workflow.dispatching import Dispatcher
+from actorkit.workflow.execution import Execution
+from actorkit.workflow.history import RunHistory
+from actorkit.workflow.runner import Runner
+from actorkit.workflow.signals import Signals
+from tests.workflow.model.programs import (
+    NEVER,
+    Bug,
+    Call,
+    Catch,
+    Child,
+    Finally,
+    Pages,
+    Parallel,
+    Program,
+    Reject,
+    Series,
+    Sleep,
+    Step,
+    Timeout,
+    Wait,
+)
+from tests.workflow.model.scenarios import Cancel, LateSignal, Replace, Scenario, Signal
+
+
+class Switch(NamedTuple):
+    fault: str
+    scenario: Scenario
+    removed: Callable[[], object]
+    """Returns a context manager, within which the fix is removed."""
+
+
+def edited(function, old, new):
+    """Replaces one piece of a function's source."""
+
+    def removed():
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(old) == 1, f"{function.__qualname__} has changed: update this switch"
+        names = {}
+        code = f"from __future__ import annotations\n{source.replace(old, new)}"
+        exec(code, {"command": lambda plain: plain}, names)
+        return _with_code(function, names[function.__name__].__code__)
+
+    return removed
+
+
+@contextmanager
+def _with_code(function, code):
+    original, function.__code__ = function.__code__, code
+    try:
+        yield
+    finally:
+        function.__code__ = original
+
+
+def replaced(owner, name, new):
+    return lambda: patch.object(owner, name, new)
+
+
+def program(*parts, **options):
+    return Program(Series(parts), **options)
+
+
+_counter = count()
+
+
+def _alternating_order(loop, given, first):
+    """Like the order of a set of coroutines, this one differs from one replay to the next."""
+    parts = list(given) if next(_counter) % 2 else list(reversed(given))
+    return _make_in_order(loop, parts, first)
+
+
+_make_in_order = BodyLoop._make_in_order
+_timed_out_step = Catch(Timeout(1, Step(3, undo="step")))
+
+SWITCHES = [
+    Switch(
+        "a timed-out wait consumes a signal",
+        Scenario(program(Catch(Timeout(1, Wait())), Wait()), (Signal(3),)),
+        edited(
+            Execution._awaited,
+            "if isinstance(step.work, Wait):",
+            "if isinstance(step.work, Wait):\n        pass\n    elif False:",
+        ),
+    ),
+    Switch(
+        "a wait about one thing rejects the signal for another wait",
+        Scenario(program(Parallel("gather", (Wait("x"), Wait("y")))), (Signal(1, "y"), Signal(3, "x"))),
+        edited(RunHistory._waits_about_others, 'not expected.isdisjoint((b"", about))', 'expected <= {b"", about}'),
+    ),
+    Switch(
+        "a signal after its deadline wins",
+        Scenario(program(Catch(Timeout(1, Wait()))), (LateSignal(0),)),
+        edited(Signals.next_outcome, "(signal is None or timer_us <= signal.at_us)", "signal is None"),
+    ),
+    Switch(
+        "a repeated signal counts twice",
+        Scenario(program(Wait(), Wait()), (Signal(1),)),
+        edited(Entity.handle, "if call.key is not None or call.attempt > 1:", "if call.attempt > 1:"),
+    ),
+    Switch(
+        "a signal after replace goes to the old run",
+        Scenario(program(Step(undo="step"), Step(undo="step"), Wait()), (Replace(4, program(Wait())), Signal(5))),
+        edited(RunHistory.signal.function, "for_next = state.next is not None", "for_next = False"),
+    ),
+    Switch(
+        "again outlives replace",
+        Scenario(Program(Call(), Sleep(3), again=1), (Replace(1, program(Step())),)),
+        edited(RunHistory.advance.function, "to.again is not None and state.next is None", "to.again is not None"),
+    ),
+    Switch(
+        "result after replace is that of the old run",
+        Scenario(program(Step(undo="step"), Wait()), (Replace(3, program(Step())),)),
+        edited(Runner.decided, "is_replaced=Began.event_name in events", "is_replaced=False"),
+    ),
+    Switch(
+        "a CancelledError from a library leaves the step hanging",
+        Scenario(program(Step(kind="meets cancellation"))),
+        edited(Dispatcher._attempted, "elif not self._is_halted and", "elif isinstance(reply, Exception) and"),
+    ),
+    Switch(
+        "attempts start over after a crash",
+        Scenario(program(Step(kind="kills"))),
+        edited(Dispatcher.resume, "record = attempts.get(job.step.key)", "record = None"),
+    ),
+    Switch(
+        "an abandoned step is retried",
+        Scenario(program(Catch(Timeout(1, Step(5, "flaky"))), Wait())),
+        replaced(Dispatcher, "abandon", lambda self, step: None),
+    ),
+    Switch(
+        "an abandoned step is not compensated",
+        Scenario(program(_timed_out_step)),
+        edited(Compensation.call, "if step.surely_refused or", "if outcome.refusal or"),
+    ),
+    Switch(
+        "an abandoned step stops although its compensation needs its result",
+        Scenario(program(Catch(Timeout(1, Step(3, undo="by result"))))),
+        edited(Compensations.begun, "compensation.needs_result or step.is_command", "step.is_command"),
+    ),
+    Switch(
+        "an awaited child outlives its cancelled parent",
+        Scenario(program(Child(program(Sleep(3), Step()))), (Cancel(1),)),
+        edited(ChildAwait.wait, "if not execution.is_closed and", "if False and"),
+    ),
+    Switch(
+        "the compensation of a child gets the result of its start",
+        Scenario(program(Child(program(Step()), undo="by result"), Reject())),
+        edited(Compensation.call, "step.value if child is None else child.result()", "step.value"),
+    ),
+    Switch(
+        "a waiting parent takes the place of its child",
+        Scenario(program(Child(program(Child(program(Step()))))), linger_s=250.0, runs_max=2),
+        replaced(Runner, "_is_full", property(lambda runner: len(runner._drives) >= runner.settings.runs_max)),
+    ),
+    Switch(
+        "as_completed starts its coroutines in any order",
+        Scenario(program(Parallel("as completed", (Step(1), Step(3))), Wait()), (Signal(6),)),
+        replaced(BodyLoop, "_make_in_order", _alternating_order),
+    ),
+    Switch(
+        "eviction runs the finally block of an async generator",
+        Scenario(program(Pages(Wait(), Step())), (Signal(1), Signal(3))),
+        edited(
+            BodyLoop.run_until_waiting,
+            "sys.set_asyncgen_hooks(self.generators.started, self.generators.dropped)",
+            "pass",
+        ),
+    ),
+    Switch(
+        "a step in finally is recorded while a defect passes through",
+        Scenario(program(Finally(Series((Bug(), Step())), Call()))),
+        replaced(Execution, "_asked_in_handler", lambda self, step, error: None),
+    ),
+    Switch(
+        "a timer beyond any date holds the run",
+        Scenario(Program(Series((Timeout(NEVER, Step()), Sleep(NEVER))))),
+        edited(BodyLoop.call_at, "min(max(when * 1e6, 0), NEVER_US)", "when * 1e6"),
+    ),
+]

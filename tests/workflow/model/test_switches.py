@@ -1,0 +1,16 @@
+"""With one fix removed from the engine, the comparison with the model finds the fault."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.workflow.model.comparison import differences, model_of
+from tests.workflow.model.switches import SWITCHES
+
+
+@pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
+def test_the_model_finds_the_fault(switch):
+    model = model_of(switch.scenario)
+    assert differences(switch.scenario, model) == []
+    with switch.removed():
+        assert differences(switch.scenario, model) != []
