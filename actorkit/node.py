@@ -17,6 +17,7 @@ import structlog
 
 from actorkit import logs
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
+from actorkit._util.forks import this_process
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
@@ -66,6 +67,10 @@ T = TypeVar("T")
 _log = structlog.get_logger("actorkit.node")
 _EXIT_STATUS_AFTER_FAILED_SYNC = 70
 _NOT_STARTED = "it has not been started"
+_FORKED = (
+    "this ActorSystem was started before the process forked, and only the parent can use it: start it after the fork, "
+    "for example in the application's lifespan"
+)
 _NEWER_SHOWN = 20
 _NEWER = "a newer program has stored events that this one cannot use: entities that have some are unavailable here"
 _GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS = 20_000, 50, 100
@@ -79,6 +84,11 @@ def exit_process(error: JournalFailed) -> None:
     _log.critical("node.journal_failed", why=str(error), action="the process ends now; start it again")
     logs.drain()
     os._exit(_EXIT_STATUS_AFTER_FAILED_SYNC)
+
+
+def _identity(name: str | None, incarnation: bytes) -> NodeId:
+    # Of two living nodes of one name only one may own anything, and a machine may have several without a name.
+    return NodeId(name or f"{socket.gethostname()}-{incarnation.hex()[:4]}", incarnation.hex())
 
 
 class ActorSystem:
@@ -138,9 +148,9 @@ class ActorSystem:
         self._operations = os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations
         self._transport = transport
         self._on_fatal = on_fatal
-        life = self._randomness.token(8).hex()
-        # Of two living nodes of one name only one may own anything, and a machine may have several without a name.
-        self.node = NodeId(name or f"{socket.gethostname()}-{life[:4]}", life)
+        self._name = name
+        self._process = this_process()
+        self.node = _identity(name, self._randomness.token(8))
         self.counters = Counters()
         self.standby = StandbyWatch()
         """Whether the journal requires a standby, and has one; for experts."""
@@ -183,10 +193,14 @@ class ActorSystem:
         """
         if not structlog.is_configured():
             logs.configure()
+        self._check_not_forked()
         if not self._stage:
             raise ConfigurationError("this ActorSystem has been started already")
         self.loop = asyncio.get_running_loop()
-        if self._stage != _NOT_STARTED:
+        if self._process is not this_process():
+            # Made before a fork. The siblings have the same identity, and perhaps the same seed.
+            self._process, self.node = this_process(), _identity(self._name, os.urandom(8))
+        elif self._stage != _NOT_STARTED:
             # Nobody may take it for the one that has left.
             self.node = NodeId(self.node.name, self._randomness.token(8).hex())
         self._leaving = self._has_served = False
@@ -402,6 +416,8 @@ class ActorSystem:
             return f"the journal has failed: {self._failed}"
         if self._stage:
             return self._stage
+        if self._process is not this_process():
+            return _FORKED
         if self._leaving:
             return "it is leaving"
         if self._read_only:
@@ -410,9 +426,9 @@ class ActorSystem:
             return self.standby.state.problem
         cluster = self.clustering.cluster
         if waits_for := cluster.joining_state:
-            return f"it is joining the cluster: {waits_for}"
+            return f"it is joining the cluster: {cluster.store_failure or waits_for}"
         if not cluster.valid():
-            return "its journal does not answer, or takes nothing"
+            return ": ".join(filter(None, ["its journal does not answer, or takes nothing", cluster.store_failure]))
         if not self._has_served:
             if self.region.leases.waits_for_shards:
                 return "it waits for its shards"
@@ -521,8 +537,13 @@ class ActorSystem:
         self._check_started(reads=reads)
         check_loop(self.loop, "this ActorSystem")
 
+    def _check_not_forked(self) -> None:
+        if not self._stage and self._process is not this_process():
+            raise ConfigurationError(_FORKED)
+
     def _check_started(self, *, reads: bool = False) -> None:
         """``reads``: the caller only reads the journal, which a read-only system allows."""
+        self._check_not_forked()
         if self._read_only and not reads:
             raise ConfigurationError(
                 "this ActorSystem has read_only=true in its journal URL, so it offers only state_at() and shards(): "

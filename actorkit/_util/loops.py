@@ -23,7 +23,7 @@ def elsewhere(what: str) -> RuntimeError:
     return RuntimeError(
         f"{what} belongs to another event loop than what runs here, so nothing was done: hand it over, as in "
         "asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop) or "
-        "system.loop.call_soon_threadsafe(actor.tell, message)"
+        "system.loop.call_soon_threadsafe(actor.tell, message). In a forked process, start the system after the fork"
     )
 
 

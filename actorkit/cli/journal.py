@@ -29,7 +29,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.backup import back_up
 from actorkit.journal.sqlite.backup import restore as put_back
 from actorkit.journal.survey import Survey, survey
-from actorkit.journal.urls import journal_from_url
+from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import operator_token
 from actorkit.persistence.forms import described
 from actorkit.persistence.known_forms import MODULE
@@ -299,7 +299,7 @@ def forget(url: str, type: str, event: str | None) -> None:
     async def work(store: Store) -> None:
         known = {form.event for form in (await store.read_forms()).forms if form.type == type} - {MODULE}
         if not known or not (count := await store.forget_forms(type, event)):
-            raise click.ClickException(f"no such events are known: `actorkit journal forms {url}` lists them")
+            raise click.ClickException(f"no such events are known: `actorkit journal forms {redact(url)}` lists them")
         click.echo(f"{count} forgotten")
 
     with_journal(url, work)

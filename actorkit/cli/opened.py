@@ -14,6 +14,7 @@ from rich.progress import MofNCompleteColumn, Progress, TaskID
 from rich.table import Column, Table
 
 from actorkit import logs
+from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -108,7 +109,7 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
 def store_of(url: str) -> KeptStore:
     store: Store = journal_from_url(url)
     if not isinstance(store, KeptStore):
-        raise click.ClickException(f"{url} is in the memory of another process: there is nothing to look at")
+        raise click.ClickException(f"{redact(url)} is in the memory of another process: there is nothing to look at")
     return store
 
 

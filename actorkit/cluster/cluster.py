@@ -139,6 +139,11 @@ class Cluster:
         """The name under which this life of the node owns shards; empty while it may own none."""
         return "" if self.myself.status is Status.JOINING else str(self.myself.node)
 
+    @property
+    def store_failure(self) -> str:
+        """The reason why the last heartbeat failed; empty if it succeeded."""
+        return self._said_why
+
     def valid(self) -> bool:
         """True as long as nobody else can own what is owned here."""
         return self._clock.lease_s() < self._valid_until_s

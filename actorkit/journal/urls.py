@@ -21,7 +21,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite import SqliteJournal
 
-__all__ = ["journal_from_url"]
+__all__ = ["journal_from_url", "redact"]
 
 _THERE_ARE = "there are memory://, sqlite:///relative.db, sqlite:////absolute.db and postgresql://host/database"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from asyncio.subprocess import Process
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from actorkit.journal.urls import redact
 from examples.capacity_service.program import IN_A_CLONE, Program
 from examples.capacity_service.settings import Address
 
@@ -82,10 +84,14 @@ async def run_local_cluster(
     say(_things_to_try(program, [f"http://{address}" for address in addresses]))
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
-        commands[name] = ["node", "--name", name, "--http", str(http), "--journal", _from_anywhere(journal)]
+        commands[name] = ["node", "--name", name, "--http", str(http)]
+        # By the environment, since every user of the machine can read a password in a command line.
+        environment = {**os.environ, "ACTORKIT_JOURNAL": _from_anywhere(journal)}
+        arguments = list(commands[name])
+        commands[name] += ["--journal", redact(_from_anywhere(journal))]
         # In a session of its own, so that Ctrl-C reaches it once, from here.
         processes[name] = await asyncio.create_subprocess_exec(
-            *program.command, *commands[name], start_new_session=True
+            *program.command, *arguments, env=environment, start_new_session=True
         )
         if signals:  # the signal came while this process was starting
             with suppress(ProcessLookupError):
