@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 
 from click.testing import CliRunner, Result
 
 from actorkit.cli.main import main
+
+USER = "nobody" if os.geteuid() == 0 else None
+"""The user that runs PostgreSQL, which refuses to run as root."""
 
 
 async def cli(*arguments: str) -> Result:

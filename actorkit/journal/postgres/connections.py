@@ -154,6 +154,8 @@ class Connections:
             if self._notices is not None and not session.pooled:
                 await self._listen(session, *self._notices)
             rows = await session.run(statement, arguments)
+            if writes and session.must_confirm:
+                await session.confirm()
             usable = not session.standby_skipped and self._servers.is_current(session)
         except FAILURES as error:
             translated = self._translate(error)

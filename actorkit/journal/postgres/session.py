@@ -22,11 +22,11 @@ import structlog
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.postgres.address import Address, Host
-from actorkit.journal.postgres.driver import Connection, asyncpg, identifier, literal
+from actorkit.journal.postgres.driver import FAILURES, Connection, asyncpg, identifier, literal
 from actorkit.journal.postgres.tls import context_of
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["NOT_DURABLE", "STARTED_US", "Session", "failed_check", "open_session"]
+__all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_check", "open_session"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -36,6 +36,10 @@ _PROBE: Final = f"""
     SELECT pg_backend_pid() AS pid, {STARTED_US} AS started_us, statement_timestamp() AS now,
         NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable,
         current_setting('transaction_isolation') AS isolation, current_setting('fsync') = 'on' AS fsync"""
+
+CONFIRM_SQLSTATE: Final = "AK001"
+"""The code of the notice by which a journal asks for a standby's confirmation. See ``standby``."""
+_CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
 
 _CHANGED: Final = "actorkit.server_changed"
 NOT_DURABLE: Final = {
@@ -86,6 +90,8 @@ class Session:
         """The server process of a direct connection, and a time at which it was already running."""
         self.standby_skipped = False
         """True once a commit has stopped waiting for the synchronous standby."""
+        self.must_confirm = False
+        """True after a write to a journal that requires a standby, until ``confirm``."""
         self.local_settings = ""
         """SQL expressions that prepare a transaction behind a pooler."""
         self._read_committed: bool = probe["isolation"] == "read committed"
@@ -178,7 +184,17 @@ class Session:
             await self.raw.execute(f"SELECT {self.local_settings}")
         return transaction
 
+    async def confirm(self) -> None:
+        """Sets ``standby_skipped`` unless a synchronous standby is known to have the last commit."""
+        self.must_confirm = False
+        try:
+            ((confirmed,),) = await self.run(_CONFIRM, ())
+        except FAILURES:
+            confirmed = False
+        self.standby_skipped |= not confirmed
+
     def _on_notice(self, connection: Connection, notice: Any) -> None:
+        self.must_confirm |= notice.sqlstate == CONFIRM_SQLSTATE
         # The text may be in any language, and the code is that of all warnings.
         if notice.server_source_function == "SyncRepWaitForLSN":
             self.standby_skipped = True

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.postgres import events, forms, inbox, members, outbox, runs, snapshots
+from actorkit.journal.postgres import events, forms, inbox, members, outbox, runs, snapshots, standby
 from actorkit.journal.postgres import rows as postgres_rows
 from actorkit.journal.postgres.address import check_schema_name, parse_address
 from actorkit.journal.postgres.advertising import LOOPBACK, local_host
@@ -47,6 +48,7 @@ from actorkit.journal.protocols import (
     Taken,
 )
 from actorkit.journal.settings import PostgresSettings
+from actorkit.journal.standby import StandbyState
 
 __all__ = ["PostgresJournal"]
 
@@ -70,6 +72,11 @@ class PostgresJournal:
     ) -> None:
         self._address = parse_address(url)
         self._schema = (self._address.schema or "actorkit") if schema is None else check_schema_name(schema)
+        if self._address.read_only and len(self._address.hosts) > 1:
+            raise ConfigurationError(
+                f"{self._address.place} has read_only=true and several hosts, which may be at different positions: "
+                "name one"
+            )
         self._settings = settings
         self._password = password
         self.capabilities = Capabilities(
@@ -174,6 +181,24 @@ class PostgresJournal:
     async def close(self) -> None:
         self._appender = None
         await self._pool.close()
+
+    # ----------------------------------------------------------------------------------------------------- standbys
+
+    @property
+    def read_only(self) -> bool:
+        return self._address.read_only
+
+    def allow_standby(self) -> None:
+        if len(self._address.hosts) == 1:
+            self._address = replace(self._address, read_only=True)
+            self._pool = self._new_pool()
+            self._pool.is_closed = True
+
+    async def standby_state(self) -> StandbyState:
+        return await standby.read_state(self._rest, self._schema)
+
+    async def require_standby(self, required: bool) -> None:
+        await self._rest.prepare(lambda connection: standby.set_requirement(connection, self._schema, required))
 
     # ------------------------------------------------------------------------------------------------------ journal
 

@@ -1,0 +1,135 @@
+"""Enforces ``actorkit journal require --standby`` in PostgreSQL.
+
+The requirement is a set of triggers, so it needs no migration and also binds nodes of earlier releases. The triggers
+refuse a write while no standby is named, and otherwise make its commit wait for one.
+
+That is not enough, because PostgreSQL can end the wait early and still report success: when the wait is cancelled, when
+``synchronous_standby_names`` is emptied meanwhile, or just after that setting was filled. So the triggers also send a
+notice. A session that receives it calls ``standby_has_commits`` after the commit, to check a standby's real position.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.driver import Connection, identifier
+from actorkit.journal.postgres.session import CONFIRM_SQLSTATE
+from actorkit.journal.standby import StandbyState
+
+__all__ = ["read_state", "set_requirement"]
+
+_TABLES: Final = ("shard", "due", "run")
+"""Every acknowledged write changes one of these; a command that only sets a reminder leaves ``shard`` alone. They are
+listed in the order in which an append locks them."""
+
+_SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
+_NOT_NAMED: Final = (
+    "the journal requires a standby, and synchronous_standby_names is empty: name a standby there, or run "
+    "`actorkit journal require --no-standby`"
+)
+_NOT_CONNECTED: Final = (
+    "the journal requires a standby, and none of synchronous_standby_names is connected: start one, or empty that "
+    "setting and run `actorkit journal require --no-standby`"
+)
+_NOT_VISIBLE: Final = (
+    "the journal requires a standby, and the role {role} cannot see standbys: GRANT pg_read_all_stats TO {role}"
+)
+
+_STATE: Final = f"""
+    SELECT current_setting('synchronous_standby_names') <> '' AS named,
+        (SELECT count(*) FROM {_SYNCHRONOUS}) AS connected,
+        pg_has_role('pg_read_all_stats', 'USAGE') AS visible, quote_ident(current_user) AS role"""  # noqa: S608
+
+# Only members of pg_read_all_stats see the positions of standbys. SECURITY DEFINER spares the nodes that privilege.
+_FUNCTIONS: Final = f"""
+CREATE OR REPLACE FUNCTION {{schema}}.require_standby() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('synchronous_standby_names') = '' THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = '{_NOT_NAMED}';
+    END IF;
+    IF current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+    PERFORM set_config('actorkit.standby_required', 'on', true);
+    -- INFO reaches the client whatever client_min_messages says.
+    RAISE INFO SQLSTATE '{CONFIRM_SQLSTATE}' USING MESSAGE = 'this commit needs a standby';
+    RETURN NULL;
+END $$;
+
+-- After a commit that did wait, this waits only for commits of other sessions that are under way.
+CREATE OR REPLACE FUNCTION {{schema}}.standby_has_commits() RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wanted pg_lsn := pg_current_wal_flush_lsn();
+    flushed pg_lsn;
+BEGIN
+    LOOP
+        SELECT max(flush_lsn) INTO flushed FROM {_SYNCHRONOUS};
+        EXIT WHEN flushed IS NULL OR flushed >= wanted OR clock_timestamp() > statement_timestamp() + interval '2 s';
+        PERFORM pg_sleep(0.001);
+    END LOOP;
+    RETURN coalesce(flushed >= wanted, false);
+END $$;
+
+CREATE OR REPLACE FUNCTION {{schema}}.standby_state(
+    OUT named boolean, OUT connected bigint, OUT visible boolean, OUT role text
+) LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $${_STATE}$$;
+
+GRANT EXECUTE ON FUNCTION {{schema}}.standby_has_commits, {{schema}}.standby_state TO PUBLIC;
+"""  # noqa: S608 - our own constants
+
+_TRIGGER: Final = """
+CREATE OR REPLACE TRIGGER require_standby BEFORE INSERT OR UPDATE OR DELETE ON {schema}.{table} FOR EACH STATEMENT
+    WHEN (current_setting('actorkit.standby_required', true) IS DISTINCT FROM 'on')
+    EXECUTE FUNCTION {schema}.require_standby();
+ALTER TABLE {schema}.{table} ENABLE ALWAYS TRIGGER require_standby;
+"""
+"""Fires once per transaction, and also under ``session_replication_role = replica``."""
+
+_REMOVE: Final = """
+DROP FUNCTION IF EXISTS {schema}.require_standby, {schema}.standby_has_commits, {schema}.standby_state CASCADE"""
+
+
+_IS_REQUIRED: Final = "SELECT to_regprocedure($1 || '.standby_state()') IS NOT NULL"
+_OWNS: Final = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'shard'::regclass"
+
+
+async def read_state(connections: Connections, schema: str) -> StandbyState:
+    ((required,),) = await connections.read(_IS_REQUIRED, identifier(schema))
+    if not required:
+        return StandbyState()
+    ((named, connected, visible, role),) = await connections.read("SELECT * FROM {schema}.standby_state()")
+    if not named:
+        return StandbyState(True, 0, _NOT_NAMED)
+    if not visible:
+        return StandbyState(True, 0, _NOT_VISIBLE.format(role=role))
+    return StandbyState(True, connected, "" if connected else _NOT_CONNECTED)
+
+
+async def set_requirement(connection: Connection, schema: str, required: bool) -> None:
+    """Installs or removes the triggers, within the caller's transaction."""
+    quoted = identifier(schema)
+    named, connected, visible, role = await connection.fetchrow(_STATE)
+    if not await connection.fetchval(_OWNS):
+        raise ConfigurationError(f"the role {role} does not own the journal's tables: run this as their owner")
+    if required and not visible:
+        raise ConfigurationError(f"the role {role} cannot see standbys: GRANT pg_read_all_stats TO {role}")
+    if required and not (named and connected):
+        raise ConfigurationError(
+            "no synchronous standby is connected, so the requirement would stop all commands: name a running standby "
+            "in synchronous_standby_names first"
+        )
+    if named and visible and not connected:
+        raise ConfigurationError(
+            "every commit waits for a standby in synchronous_standby_names, and none is connected: empty that setting "
+            "first"
+        )
+    if required:
+        triggers = (_TRIGGER.format(schema=quoted, table=table) for table in _TABLES)
+        await connection.execute(_FUNCTIONS.format(schema=quoted) + "".join(triggers))
+        # Fails, and so installs nothing, on services without the WAL functions.
+        await connection.execute(f"SELECT {quoted}.standby_has_commits()")
+    else:
+        await connection.execute(f"LOCK TABLE {', '.join(_TABLES)}; {_REMOVE.format(schema=quoted)}")
