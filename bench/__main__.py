@@ -26,6 +26,8 @@ BENCHMARKS = (
     "ask",
     "durable_commands",
     "durable_on_postgres",
+    "required_standby",
+    "fail_over",
     "row_locks",
     "start",
     "messages",
