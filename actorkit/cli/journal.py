@@ -22,7 +22,7 @@ from actorkit.cli.opened import (
     with_journal,
     with_store,
 )
-from actorkit.cli.replication import check_standby, diff, lag
+from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -305,5 +305,5 @@ def forget(url: str, type: str, event: str | None) -> None:
     with_journal(url, work)
 
 
-for command in (lag, diff):
+for command in (require, lag, diff):
     journal.add_command(command)
