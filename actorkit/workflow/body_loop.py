@@ -266,7 +266,8 @@ class BodyLoop(BareLoop):
 
     def _make_in_order(self, given: object, first: object) -> bool:
         """Makes the tasks of ``as_completed``, which would start them in the order of their memory addresses."""
-        is_ordered = isinstance(given, Sequence | dict | MappingView)
+        kind = type(given)
+        is_ordered = issubclass(kind, Sequence | dict | MappingView)
         if is_ordered and any(each is first for each in cast("Collection[object]", given)):
             for each in cast("Collection[object]", given):
                 if asyncio.iscoroutine(each) and each not in self._made_ahead:
@@ -274,7 +275,7 @@ class BodyLoop(BareLoop):
             return True
         if self._rules > 1:
             raise TypeError(
-                f"asyncio.as_completed would start the items of this {type(given).__name__} in another order on each "
+                f"asyncio.as_completed would start the items of this {kind.__name__} in another order on each "
                 "replay: give it a list of coroutines, or tasks"
             )
         return False

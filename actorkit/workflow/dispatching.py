@@ -395,11 +395,12 @@ class Dispatcher:
         function = self._services.begin_function(job.step.name, work)
         if work.timeout_s is None:
             return await function
+        limit = asyncio.timeout(work.timeout_s)
         try:
-            async with asyncio.timeout(work.timeout_s) as limit:
+            async with limit:
                 return await function
         except TimeoutError:
-            if not limit.expired():  # pyright: ignore[reportPossiblyUnboundVariable]
+            if not limit.expired():
                 raise
             raise TimeoutError(f"the attempt took longer than timeout_s={work.timeout_s:g}") from None
 
