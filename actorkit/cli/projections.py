@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -30,9 +29,6 @@ _database = click.option(
 )
 _name = click.argument("name")
 _version = click.option("--version", type=int, help="Else the newest.")
-_LOOK_S = 0.25
-_STILL_S = 30.0
-"""The time without progress after which nobody seems to be filling a projection."""
 
 
 def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
@@ -61,7 +57,7 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
     try:
         asyncio.run(run())
     except (ActorkitError, SQLAlchemyError, OSError) as error:
-        raise click.ClickException(str(error).partition("\n")[0]) from error
+        raise click.ClickException(printable(str(error).partition("\n")[0])) from error
 
 
 def _with_both(database: str, journal: str, work: Callable[[Any, Any, Store], Awaitable[None]]) -> None:
@@ -105,7 +101,8 @@ def _declared(name: str) -> Any:
 def run_projections(names: tuple[str, ...], database: str, journal: str) -> None:
     """Keeps projections up to date, apart from the nodes.
 
-    Until SIGINT or SIGTERM. Nodes may do the same meanwhile: each event counts once.
+    Runs until SIGINT or SIGTERM, and then exits with status 1 if dead letters remain or a projection is stopped. Nodes
+    may run the same projections: each event counts once.
     """
 
     async def work(engine: Any, kept: Any) -> None:
@@ -114,9 +111,14 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
         stopped = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
-        async with Projections(journal, database, [_declared(name) for name in names]):
+        declared = [_declared(name) for name in names]
+        async with Projections(journal, database, declared) as projections:
             click.echo(f"{', '.join(names)} follow the journal")
             await stopped.wait()
+            problems = [await projections.problem(each, deadline_s=0) for each in declared]
+        if any(problems):
+            lines = [f"{name}: {printable(problem)}" for name, problem in zip(names, problems, strict=True) if problem]
+            raise click.ClickException("\n".join(lines))
 
     _with_database(database, work, creates=True)
 
@@ -127,43 +129,17 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
 @_database
 @journal_option
 def wait(name: str, version: int | None, database: str, journal: str) -> None:
-    """Shows how far a projection is, and for how long yet.
+    """Shows a projection's progress until it has caught up.
 
-    It ends when everything is taken that is stored by then.
+    Exits with status 1 if it is stopped or paused, has dead letters, or its version cannot be shown.
     """
 
     async def show(engine: Any, kept: Any, store: Store) -> None:
-        import sqlalchemy as sa
+        from actorkit.projection.watching import wait_for
 
-        cursor, letter, state = kept.CURSOR, kept.LETTER, kept.STATE
         found = await _version_of(engine, kept, name, version)
-        taken = sa.select(cursor.c.shard, cursor.c.position).where(cursor.c.name == name, cursor.c.version == found)
-        aside = sa.select(sa.func.count()).where(letter.c.name == name, letter.c.version == found)
-        paused = sa.select(state.c.version).where(
-            state.c.name == name, state.c.version == found, state.c.state == "paused"
-        )
-        last, since_s = -1, time.monotonic()
         with progress_shown() as progress:
-            while True:
-                heads = {each.shard: each.head for each in await store.status()}
-                async with engine.connect() as db:
-                    positions = {row.shard: row.position for row in await db.execute(taken)}
-                    is_paused = (await db.execute(paused)).first() is not None
-                    missing = (await db.execute(aside.where(letter.c.state.in_(kept.WAITING)))).scalar_one()
-                done = sum(min(positions.get(shard, 0), head) for shard, head in heads.items())
-                progress("records", done, sum(heads.values()))
-                if done == sum(heads.values()):
-                    break
-                if is_paused:
-                    raise click.ClickException(f"{name} {found} is paused: actorkit projection resume {name}")
-                if done > last:
-                    last, since_s = done, time.monotonic()
-                elif time.monotonic() > since_s + _STILL_S:
-                    raise click.ClickException(f"{name} {found} stands still: is there a process that fills it?")
-                await asyncio.sleep(_LOOK_S)
-        if missing:
-            click.echo(f"{name} {found} has everything but what follows {missing} events that were put aside")
-            return
+            await wait_for(store, engine, name, found, progress)
         click.echo(f"{name} {found} has everything")
 
     _with_both(database, journal, show)
@@ -192,8 +168,12 @@ def list_projections(database: str) -> None:
         for row in states:
             done, count = positions.get((row.name, row.version), 0), letters.get((row.name, row.version), 0)
             shown = "yes" if row.shown and row.tables else ""
-            table.add_row(row.name, str(row.version), row.state, shown, f"{int(done):,}", str(count))
+            now = "stopped" if kept.Followed.parse(row.journal).stopped else row.state
+            table.add_row(row.name, str(row.version), now, shown, f"{int(done):,}", str(count))
         print_table(table)
+        for row in states:
+            if row.problem:
+                click.echo(printable(f"{row.name} {row.version}: {row.problem}."))
 
     _with_database(database, show)
 
@@ -220,12 +200,12 @@ async def _set(engine: Any, kept: Any, name: str, version: int | None, **values:
     return found
 
 
-async def _tables(db: Any, kept: Any, name: str, version: int) -> list[Any]:
-    """The SQL tables of one version of a projection, under the names that they were created with."""
+async def _state_of(engine: Any, kept: Any, name: str, version: int | None) -> Any:
     import sqlalchemy as sa
 
-    tables = sa.select(kept.STATE.c.tables).where(kept.STATE.c.name == name, kept.STATE.c.version == version)
-    return [sa.Table(f"{shown}_{version}", sa.MetaData()) for shown in (await db.execute(tables)).scalar() or ()]
+    table, found = kept.STATE, await _version_of(engine, kept, name, version)
+    async with engine.connect() as db:
+        return (await db.execute(sa.select(table).where(table.c.name == name, table.c.version == found))).one()
 
 
 @projection.command()
@@ -249,6 +229,9 @@ def resume(name: str, version: int | None, database: str) -> None:
     """Goes on with a projection that was paused."""
 
     async def work(engine: Any, kept: Any) -> None:
+        state = await _state_of(engine, kept, name, version)
+        if kept.Followed.parse(state.journal).stopped:
+            raise click.ClickException(printable(f"{name} {state.version} is stopped: {state.problem}."))
         # What no release takes any more is forgotten, and those that run say again what they take.
         found = await _set(engine, kept, name, version, state="filling", events=[])
         click.echo(f"{name} {found} goes on within a second")
@@ -259,8 +242,9 @@ def resume(name: str, version: int | None, database: str) -> None:
 @projection.command()
 @_name
 @_version
+@click.option("--yes", is_flag=True, help="Do not ask before events are delivered again.")
 @_database
-def rebuild(name: str, version: int | None, database: str) -> None:
+def rebuild(name: str, version: int | None, yes: bool, database: str) -> None:
     """Empties the tables of a projection and fills them anew.
 
     To have the old rows shown until the new ones are there, raise the version instead. Whoever is told at least once is
@@ -268,22 +252,14 @@ def rebuild(name: str, version: int | None, database: str) -> None:
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        import sqlalchemy as sa
+        from actorkit.projection import admin
 
-        found = await _version_of(engine, kept, name, version)
-        async with engine.connect() as db:
-            tables = await _tables(db, kept, name, found)
-        if not tables:
-            click.confirm(f"{name} will tell everybody everything that ever was. Go on?", abort=True, err=True)
-        await _set(engine, kept, name, found, state="filling", journal="")
-        async with engine.begin() as db:
-            cursor, letter = kept.CURSOR, kept.LETTER
-            its = letter.c.name == name, letter.c.version == found
-            await db.execute(sa.delete(cursor).where(cursor.c.name == name, cursor.c.version == found))
-            await db.execute(sa.delete(letter).where(*its, letter.c.state.in_(kept.WAITING)))
-            await db.execute(sa.update(letter).where(*its).values(state="dropped before"))
-            for table in tables:
-                await db.execute(sa.delete(table))
+        state = await _state_of(engine, kept, name, version)
+        found = state.version
+        if not state.tables and not yes:
+            click.confirm(f"{name} will deliver every event of the journal again. Go on?", abort=True, err=True)
+        async with kept.exclusive(engine) as db:
+            await db.run_sync(admin.rebuild, name, found)
         click.echo(f"{name} {found} is filled anew: `actorkit projection wait {name}` shows how far it is")
 
     _with_database(database, work)
@@ -292,31 +268,23 @@ def rebuild(name: str, version: int | None, database: str) -> None:
 @projection.command()
 @_name
 @click.option("--version", type=int, required=True, help="Of the table.")
+@click.option("--force", is_flag=True, help="Also if it is the only version. This frees its names.")
 @_database
-def drop(name: str, version: int, database: str) -> None:
+def drop(name: str, version: int, force: bool, database: str) -> None:
     """Deletes a version that no program fills any more.
 
     If it is shown, the newest other one that is complete is shown from then on.
     """
 
     async def work(engine: Any, kept: Any) -> None:
-        import sqlalchemy as sa
+        from actorkit.projection import admin
 
         await _version_of(engine, kept, name, version)
-        async with engine.begin() as db:
-            mine, versions = kept.STATE.c.name == name, kept.STATE.c.version
-            shown = (await db.execute(sa.select(versions).where(mine, kept.STATE.c.shown))).scalar()
-            if shown == version:
-                complete = sa.select(sa.func.max(versions)).where(mine, kept.STATE.c.state == "complete")
-                other = (await db.execute(complete.where(versions != version))).scalar()
-                if other is None:
-                    raise click.ClickException(f"{name} {version} is shown as {name}, and no other version is complete")
-                await kept.show(db, name, other)
-            for table in await _tables(db, kept, name, version):
-                await db.run_sync(table.drop, checkfirst=True)
-            for table in (kept.CURSOR, kept.LETTER, kept.STATE):
-                await db.execute(sa.delete(table).where(table.c.name == name, table.c.version == version))
+        async with kept.exclusive(engine) as db:
+            sharers = await db.run_sync(admin.drop, name, version, force=force)
         click.echo(f"{name} {version} is gone")
+        for other in sharers:
+            click.echo(f"{other} shared a table with it: run `actorkit projection rebuild {other}`")
 
     _with_database(database, work)
 
@@ -337,7 +305,7 @@ def drop(name: str, version: int, database: str) -> None:
 def verify(table: str, every: float | None, delay: float, metrics: str | None, database: str, journal: str) -> None:
     """Makes all rows of a table anew from the journal, and compares.
 
-    It ends with 1 where some differ. Nodes may run meanwhile.
+    Exits with status 1 if rows differ or dead letters remain. Nodes may run meanwhile.
     """
 
     async def compare(engine: Any, kept: Any, store: Store) -> None:
@@ -355,6 +323,8 @@ def verify(table: str, every: float | None, delay: float, metrics: str | None, d
                 compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
             without = f"; {left_out} left out, of which events were put aside" if left_out else ""
             click.echo(f"{compared} entities compared, {len(wrong)} rows differ{without}")
+            if left_out:
+                wrong.insert(0, f"{left_out} entities wait behind dead letters. See `actorkit dead-letters list`")
             if wrong and every is None:
                 raise click.ClickException("\n".join(map(printable, wrong[:100])))
             for line in wrong[:100]:

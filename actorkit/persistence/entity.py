@@ -37,7 +37,7 @@ from actorkit.persistence.deciding import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
-from actorkit.persistence.records import Metadata, encode_metadata, encode_outcome, encode_rejection
+from actorkit.persistence.records import Metadata, decode_metadata, encode_metadata, encode_outcome, encode_rejection
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.repetitions import Repetitions, first_answer
 from actorkit.persistence.services import EntityServices, ShardOwnership
@@ -315,7 +315,8 @@ class Entity:
         """Returns what is to be stored of a decision."""
         call, events, forms = decision.call, decision.events, self.services.forms
         trace, id = call.trace, call.command_id
-        metadata = Metadata(id, call.handler.name, trace.correlation or id, trace.causation, trace.trace_parent)
+        stamp = self.services.stamps.next(decision.time_us)
+        metadata = Metadata(id, call.handler.name, trace.correlation or id, trace.causation, trace.trace_parent, stamp)
         self.time_us = decision.time_us
         if forms.lowered:
             forms.check_lowered(self.pid.type, events)
@@ -457,6 +458,9 @@ class Entity:
                 # command see an earlier one: it could set the very reminder that this append settles.
                 self.time_us = max(answer.append.time_us, self.time_us)
                 append = replace(answer.append, epoch=self.shard.epoch, expected=self.sequence, time_us=self.time_us)
+                # Stamps must grow within a shard, because its next owner reads only the last one.
+                metadata = replace(decode_metadata(append.metadata), stamp=self.services.stamps.next(self.time_us))
+                append = replace(append, metadata=encode_metadata(metadata))
                 # Its snapshot names the event by the epoch and the time that it had.
                 self._submit(replace(answer, append=append, lost=False, snapshot=None), append)
         self.release()

@@ -24,6 +24,7 @@ __all__ = [
     "encode_outcome",
     "encode_rejection",
     "encode_stored_call",
+    "stamp_of",
 ]
 
 
@@ -35,6 +36,8 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     correlation: str = ""
     causation: str = ""
     trace_parent: str = ""
+    stamp: int = 0
+    """The node's hybrid logical clock: greater than the stamp of every cause. 0 in records of earlier releases."""
 
 
 class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
@@ -77,6 +80,14 @@ encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
 decode_stored_call: Callable[[bytes], StoredCall] = msgspec.msgpack.Decoder(StoredCall).decode
 decode_metadata: Callable[[bytes], Metadata] = msgspec.msgpack.Decoder(Metadata).decode
 decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(CommandOutcome, ext_hook=restored).decode
+
+
+def stamp_of(metadata: bytes) -> int:
+    """Returns a record's stamp, or 0 if it has none. Damaged metadata is left for the record's readers to report."""
+    try:
+        return decode_metadata(metadata).stamp
+    except (msgspec.MsgspecError, ValueError):
+        return 0
 
 
 def encode_outcome(digest: bytes, reply: bytes) -> bytes:

@@ -16,6 +16,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.known_forms import KnownForms
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
+from actorkit.persistence.stamps import Stamps
 
 if TYPE_CHECKING:
     import asyncio
@@ -93,6 +94,7 @@ class EntityServices:
     drivers: dict[int, int] = field(default_factory=dict[int, int])
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)
+    stamps: Stamps = field(default_factory=Stamps)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""
     answers_bytes: int = 0

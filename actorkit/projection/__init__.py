@@ -1,13 +1,24 @@
-"""Projections: what entities have decided, in the tables where everybody else looks, and told to whom it concerns.
+"""Projections: SQL tables and outgoing streams that follow from events. Needs ``actorkit[tables]``.
 
-``Table`` declares rows that follow from events, ``Projection`` methods that write SQL, and ``AtLeastOnce`` methods that
-tell others. ``Projections`` keeps all of them up to date; needs ``actorkit[tables]``.
+``Table`` declares one row per entity, ``Projection`` runs SQL for each event, and ``AtLeastOnce`` delivers events to
+other systems. ``Projections`` runs them. Start reading at ``projector.py``.
 """
 
 from actorkit.projection.events import Cause, on
-from actorkit.projection.filler import ProjectionSettings
+from actorkit.projection.health import ProjectionStopped
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.projections import Projections
+from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, key
 
-__all__ = ["AtLeastOnce", "Cause", "Projection", "ProjectionSettings", "Projections", "Table", "key", "on"]
+__all__ = [
+    "AtLeastOnce",
+    "Cause",
+    "Projection",
+    "ProjectionSettings",
+    "ProjectionStopped",
+    "Projections",
+    "Table",
+    "key",
+    "on",
+]

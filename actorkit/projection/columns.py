@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import json
 import types
+from collections.abc import Collection, Iterator
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
 from math import isnan
-from typing import Any, Final, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import msgspec
 import sqlalchemy as sa
 
+from actorkit.projection.json_columns import decoded
+from actorkit.projection.names import index_name, versioned_name
 from actorkit.projection.table import Table
 
 __all__ = ["Columns", "is_text"]
@@ -81,47 +84,78 @@ _TYPES: Final[dict[Any, Any]] = {
 
 
 class Columns:
-    """The SQL table of one version of a ``Table``, and rows on their way to it and back."""
+    """The SQL table of one version of a ``Table``, and the conversion of its rows."""
 
-    def __init__(self, table: type[Table], dialect: str) -> None:
+    def __init__(self, table: type[Table], dialect: str, as_json: Collection[str] = ()) -> None:
+        """``as_json`` names the ``convertible`` fields that an existing table stores as JSON."""
         self.row = table
-        self._rounds = dialect == "sqlite"
-        """Numbers with more than 15 digits."""
+        self._dialect = dialect
+        self._as_json = as_json
         hints = get_type_hints(table)
         self._json: dict[str, Any] = {}
-        """Fields that are kept as JSON, and their types."""
-        self._plain: dict[str, tuple[Any, type[Any]]] = {}
-        """All others: what is declared, and that without ``None``."""
+        """The declared types of the fields that are stored as JSON."""
+        self._plain: dict[str, tuple[type[Any], bool]] = {}
+        """The base type of each field that has one, and whether it may be ``None``."""
+        self._literals: dict[str, set[Any]] = {}
+        self.convertible: dict[str, str] = {}
+        """The base type's name for each field that 7f5fd7a stored as JSON, and that now gets a plain column."""
         columns = [self._column(name, hints[name]) for name in table.__struct_fields__]
-        self.moments = [name for name, (_, type_) in self._plain.items() if type_ is datetime]
+        self.datetimes = [name for name, (type_, _) in self._plain.items() if type_ is datetime]
+        self._decimals = [name for name, (type_, _) in self._plain.items() if type_ is Decimal and dialect == "sqlite"]
         keys = [name for name in (table.key_name, table.version_name) if name is not None]
-        self.sql = sa.Table(
-            f"{table.table_name}_{table.table_version}", sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*keys)
-        )
-        for index in table.indexes:
-            sa.Index("_".join((self.sql.name, *index)), *(self.sql.c[column] for column in index))
+        name = versioned_name(dialect, table.table_name, table.table_version)
+        self.sql = sa.Table(name, sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*keys))
+        for index in dict.fromkeys(table.indexes):
+            sa.Index(index_name(name, index), *(self.sql.c[column] for column in index))
         self.key = self.sql.c[table.key_name]
         self.version = None if table.version_name is None else self.sql.c[table.version_name]
 
     def _column(self, name: str, declared: Any) -> sa.Column[Any]:
-        is_key = name in (self.row.key_name, self.row.version_name)
-        members = get_args(declared) if get_origin(declared) in (Union, types.UnionType) else (declared,)
-        wanted = [member for member in members if member is not type(None)]
-        type_ = _type_of(wanted[0]) if len(wanted) == 1 else None
-        if type_ is None:
+        members = list(_members(declared))
+        is_optional = any(base in (type(None), Any) for base, _ in members)
+        members = [member for member in members if member[0] is not type(None)]
+        base = members[0][0] if members and all(each == members[0][0] for each, _ in members) else None
+        type_ = _type_of(base)
+        if type_ is not None and not _was_plain(declared):
+            stored = type(next(iter(base)).value) if isinstance(type_, _EnumByValue) else base
+            self.convertible[name] = stored.__name__
+        if type_ is None or name in self._as_json:
             self._json[name] = declared
+            if base in (str, int):
+                self._plain[name] = base, is_optional  # The view must be able to convert the value.
             type_ = sa.JSON(none_as_null=True)
         else:
-            self._plain[name] = declared, wanted[0]
-        return sa.Column(name, type_, autoincrement=False, nullable=not is_key and len(wanted) < len(members))
+            self._plain[name] = base, is_optional
+            if all(value is not None for _, value in members):
+                self._literals[name] = {None, *(value for _, value in members)}
+        is_key = name in (self.row.key_name, self.row.version_name)
+        return sa.Column(name, type_, autoincrement=False, nullable=is_optional and not is_key)
+
+    def for_queries(self) -> sa.Table:
+        """Returns the table, or a subquery with the same columns if some need converting."""
+        if not self._as_json:
+            return self.sql
+        plain = Columns(self.row, self._dialect).sql
+        columns: list[sa.ColumnElement[Any]] = []
+        for column in self.sql.columns:
+            base = self.convertible.get(column.name)
+            if base is None or column.name not in self._as_json:
+                columns.append(column)
+            else:
+                type_ = sa.Text() if (base, self._dialect) == ("bytes", "sqlite") else plain.c[column.name].type
+                columns.append(sa.literal_column(decoded(self._dialect, column.name, base), type_).label(column.name))
+        return cast("sa.Table", sa.select(*columns).select_from(self.sql).subquery(self.sql.name))
 
     def to_sql(self, row: Table) -> dict[str, Any]:
         """Raises ``TypeError`` or ``ValueError`` for a value that a database would refuse, with all other rows."""
         values = msgspec.structs.asdict(row)
-        for name, (declared, type_) in self._plain.items():
-            _check(name, values[name], declared, type_)
-            if self._rounds and type_ is Decimal and values[name] is not None:
-                _check_digits(name, values[name])
+        for name, (type_, is_optional) in self._plain.items():
+            _check(name, values[name], type_, is_optional)
+        for name in self._decimals:
+            _check_digits(name, values[name])
+        for name, allowed in self._literals.items():
+            if values[name] not in allowed:
+                raise ValueError(f"{name} is {values[name]!r}, which its Literal type does not allow")
         for name in self._json:
             values[name] = msgspec.to_builtins(values[name], str_keys=True)
             msgspec.convert(values[name], self._json[name], strict=False)
@@ -130,7 +164,7 @@ class Columns:
 
     def in_utc(self, row: Table) -> None:
         """Times come back in UTC, so they are at once: else a method could see the difference."""
-        for name in self.moments:
+        for name in self.datetimes:
             value = getattr(row, name)
             if isinstance(value, datetime) and value.tzinfo not in (None, UTC):
                 setattr(row, name, value.astimezone(UTC))
@@ -151,25 +185,53 @@ def is_text(value: str) -> bool:
     return "\0" not in value
 
 
+def _members(declared: Any) -> Iterator[tuple[Any, Any]]:
+    """Yields the base type of each alternative of a type, with its value if it is a ``Literal``."""
+    origin, arguments = get_origin(declared), get_args(declared)
+    if origin is Literal:
+        for value in arguments:
+            yield type(value), value
+    elif origin in (Union, types.UnionType):
+        for member in arguments:
+            yield from _members(member)
+    elif origin in (Annotated, Final):
+        yield from _members(arguments[0])
+    elif hasattr(declared, "__supertype__"):  # NewType
+        yield from _members(declared.__supertype__)
+    elif hasattr(declared, "__value__"):  # An alias made by `type` or TypeAliasType, perhaps with arguments.
+        given = dict(zip((origin or declared).__type_params__, arguments, strict=False))
+        for base, value in _members(declared.__value__):
+            yield from _members(given[base]) if isinstance(base, TypeVar) and base in given else [(base, value)]
+    else:
+        yield type(None) if declared is None else declared, None
+
+
+def _was_plain(declared: Any) -> bool:
+    """True if release 7f5fd7a gave this type a plain column."""
+    members = get_args(declared) if get_origin(declared) in (Union, types.UnionType) else (declared,)
+    wanted = [member for member in members if member is not type(None)]
+    return len(wanted) == 1 and _type_of(wanted[0]) is not None
+
+
 def _type_of(declared: Any) -> sa.types.TypeEngine[Any] | None:
     """``None``: it is kept as JSON."""
     if isinstance(declared, type) and issubclass(declared, Enum):
         values = [each.value for each in declared]
         is_plain = all(type(value) is str for value in values) or all(type(value) is int for value in values)
         return _EnumByValue(declared) if is_plain else None
-    return _TYPES.get(declared)
+    return _TYPES.get(declared) if isinstance(declared, type) else None
 
 
-def _check_digits(name: str, value: Decimal) -> None:
-    if Decimal(repr(float(value))) != value:
+def _check_digits(name: str, value: Decimal | None) -> None:
+    if value is not None and Decimal(repr(float(value))) != value:
         raise ValueError(f"{name} is {value}: SQLite keeps 15 digits of a number")
 
 
-def _check(name: str, value: Any, declared: Any, type_: Any) -> None:
-    if value is None and type_ is not declared:
+def _check(name: str, value: Any, type_: Any, is_optional: bool) -> None:
+    if value is None and is_optional:
         return
     if value is None or (type(value) is not type_ and not isinstance(value, (int, float) if type_ is float else type_)):
-        raise TypeError(f"{name} is {value!r}, and not of the type {declared}")
+        raise TypeError(f"{name} is {value!r}, and not of the type {type_.__name__}")
     if type_ is int:
         if not -(2**63) <= value < 2**63:
             raise ValueError(f"{name} is {value}, which needs more than 64 bits")

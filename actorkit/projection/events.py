@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, TypeVar, get_args, get_type_hints
+from typing import Any, NamedTuple, TypeVar, get_args, get_type_hints
 
 import msgspec
 
@@ -16,7 +16,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.records import decode_metadata
 from actorkit.sharding.region import declared_types
 
-__all__ = ["Cause", "EventHandler", "Sources", "cause_of", "handlers_of", "on"]
+__all__ = ["Cause", "EventHandler", "FailedEvent", "Sources", "cause_of", "handlers_of", "on"]
 
 E = TypeVar("E", bound=Event)
 F = TypeVar("F", bound=Callable[..., Any])
@@ -44,6 +44,13 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
     def id(self) -> str:
         """The event's own, however often it comes."""
         return f"{self.type}/{self.entity}/{self.version}"
+
+
+class FailedEvent(NamedTuple):
+    """The first event of an entity that could not be applied, and the error."""
+
+    record: Recorded
+    error: Exception
 
 
 class EventHandler(msgspec.Struct, frozen=True):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import postgresql, sqlite
@@ -20,10 +20,11 @@ __all__ = [
     "SCHEMA",
     "STATE",
     "WAITING",
+    "Followed",
     "exclusive",
     "has_projections",
     "is_passing",
-    "show",
+    "storable",
     "upsert",
 ]
 
@@ -47,8 +48,12 @@ STATE: Final = sa.Table(
     sa.Column("ordered", sa.Boolean, nullable=False, server_default=sa.false()),
     sa.Column("json_columns", sa.JSON(none_as_null=True)),
 )
-"""Each version of each projection: the names under which its tables are shown, the events that some release of it
-takes, and the journal that it follows. It is ``filling``, ``complete`` or ``paused``; and ``shown``, or another is."""
+"""One row for each version of each projection.
+
+``tables`` has the names of its views, ``events`` the events that any release of it handles, and ``journal`` a
+``Followed``. ``state`` is ``filling``, ``complete`` or ``paused``. ``problem`` is the last one that a process reported.
+``json_columns`` has the base types of the columns in ``json_columns.py``; NULL if only 7f5fd7a has run the version.
+"""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,
@@ -59,7 +64,7 @@ CURSOR: Final = sa.Table(
     sa.Column("mover", sa.Text, nullable=False, server_default=""),
     sa.Column("digest", sa.Text, nullable=False, server_default=""),
 )
-"""Up to which position of each shard's log a projection has everything, and which transaction has moved it there."""
+"""A ``reading.Cursor`` for each shard. ``mover`` identifies the transaction that moved it last."""
 LETTER: Final = sa.Table(
     "actorkit_dead_letter",
     OWN,
@@ -85,11 +90,34 @@ WAITING: Final = ("parked", "retry", "drop")
 """The states in which later events of the entity wait."""
 
 _SCHEMA_LOCK: Final = int.from_bytes(b"aktables")
-_PASSING: Final = frozenset({"08", "40", "53", "55", "57", "58", "XX"})
-"""Classes of PostgreSQL's errors: connections, deadlocks, resources, locks, operators, the system."""
-_READ_ONLY: Final = "25006"
+_PASSING: Final = ("08", "40", "53", "57", "58", "XX", "25006", "55006", "55P03")
+"""PostgreSQL's error classes for connections, deadlocks, resources, operators and the system; and its codes for a
+read-only server and for locks."""
 _PASSING_IN_SQLITE: Final = frozenset({5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
 """SQLite's codes of errors that may pass: locks, memory, the disk, and a file that is no database."""
+
+
+class Followed(NamedTuple):
+    """The value of the column ``journal``.
+
+    Release 7f5fd7a stops when that column is neither empty nor its journal's id. So the marks that must stop it too are
+    stored there, and its own ``projection rebuild`` clears them.
+    """
+
+    journal: str
+    """The id of the journal that the projection follows. Empty after a rebuild: the next process sets it."""
+    stopped: str = ""
+    """The reason why it is stopped until it is rebuilt."""
+    excludes_old: bool = False
+    """True if release 7f5fd7a would write the tables wrongly."""
+
+    @classmethod
+    def parse(cls, text: str) -> Followed:
+        journal, _, stopped = text.removeprefix("2:").partition("!")
+        return cls(journal, stopped, text.startswith("2:"))
+
+    def __str__(self) -> str:
+        return ("2:" if self.excludes_old else "") + self.journal + (f"!{self.stopped}" if self.stopped else "")
 
 
 def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> Executable:
@@ -117,17 +145,13 @@ async def exclusive(engine: AsyncEngine) -> AsyncGenerator[AsyncConnection]:
         yield db
 
 
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
 def is_passing(error: Exception) -> bool:
     """True for a failure that may be over with the next attempt; False: what was asked for is wrong."""
     if not isinstance(error, DBAPIError):
         return False
     state, code = getattr(error.orig, "sqlstate", None), getattr(error.orig, "sqlite_errorcode", None)
     if state is not None:
-        return state[:2] in _PASSING or state == _READ_ONLY
+        return str(state).startswith(_PASSING)
     return error.connection_invalidated or (code is not None and code & 0xFF in _PASSING_IN_SQLITE)
 
 
@@ -139,25 +163,9 @@ async def has_projections(engine: AsyncEngine) -> bool:
         return await db.run_sync(lambda connection: sa.inspect(connection).has_table(STATE.name))
 
 
-async def show(db: AsyncConnection, name: str, version: int) -> None:
-    """Shows one version's tables under their names, and no other version's."""
-    mine = STATE.c.name == name
-    versions = (await db.execute(sa.select(STATE.c.version, STATE.c.tables).where(mine))).all()
-    shown = {table for row in versions if row.version == version for table in row.tables}
-    for table in shown:
-        await _show_table(db, table, f"{table}_{version}")
-    for table in {table for row in versions for table in row.tables} - shown:
-        await db.execute(sa.text(f"DROP VIEW IF EXISTS {_quoted(table)}"))
-    await db.execute(sa.update(STATE).where(mine).values(shown=STATE.c.version == version))
-
-
-async def _show_table(db: AsyncConnection, name: str, table: str) -> None:
-    shown = f"VIEW {_quoted(name)} AS SELECT * FROM {_quoted(table)}"  # noqa: S608 - quoted
-    if db.dialect.name == "postgresql":
-        # This keeps who may read it, and what others have built on it; but only columns may have been added.
-        with suppress(DBAPIError):
-            async with db.begin_nested():
-                await db.execute(sa.text(f"CREATE OR REPLACE {shown}"))
-                return
-    await db.execute(sa.text(f"DROP VIEW IF EXISTS {_quoted(name)}"))
-    await db.execute(sa.text(f"CREATE {shown}"))
+async def storable(db: AsyncConnection, text: str) -> str:
+    """Escapes what the database may not store: NUL, lone surrogates, and all but ASCII if it does not use UTF-8."""
+    encoding = "utf-8"
+    if not text.isascii() and db.dialect.name == "postgresql":
+        encoding = "utf-8" if await db.scalar(sa.select(sa.func.getdatabaseencoding())) == "UTF8" else "ascii"
+    return text.encode(encoding, "backslashreplace").decode().replace("\0", "\\0")

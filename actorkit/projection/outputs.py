@@ -8,28 +8,26 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Any, Final
 
 import sqlalchemy as sa
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.columns import Columns, is_text
-from actorkit.projection.events import Sources
+from actorkit.projection.events import FailedEvent, Sources
+from actorkit.projection.fold import fold
 from actorkit.projection.kept import STATE, is_passing, upsert
-from actorkit.projection.projection import AtLeastOnce, Projection
+from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
+from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 
-__all__ = ["FailedEvent", "Output", "is_ended", "output_of"]
+__all__ = ["Output", "Rows", "by_stream", "is_ended", "output_of"]
 
-
-class FailedEvent(NamedTuple):
-    """The first event of an entity that could not be taken, and why."""
-
-    record: Recorded
-    error: Exception
+_STATEMENT_TIMEOUT: Final = "57014"
 
 
 class Output(ABC):
@@ -37,6 +35,12 @@ class Output(ABC):
 
     telling: AtLeastOnce | None = None
     """Set: it changes nothing in the database. It gets no connection, and may be given the same events again."""
+    ordered = False
+    """True if ``take`` stops at the first failure, for all entities."""
+    names_indexes = False
+    """True if the names of its indexes are generated."""
+    convertible: Mapping[str, str] = {}
+    """As ``Columns.convertible``."""
 
     def __init__(self, name: str, version: int, sources: Sources, tables: Mapping[str, sa.Table]) -> None:
         """``tables`` is by the name under which they are shown."""
@@ -44,6 +48,17 @@ class Output(ABC):
         self.version = version
         self.sources = sources
         self.tables = tables
+
+    @property
+    def excludes_old(self) -> bool:
+        """True if release 7f5fd7a would write its tables wrongly."""
+        return self.ordered
+
+    def store_as_json(self, columns: Collection[str]) -> None:  # noqa: B027 - most outputs have nothing convertible
+        """Adapts to an existing table that has these ``convertible`` columns as JSON."""
+
+    async def close(self) -> None:  # noqa: B027 - most outputs hold nothing
+        """Releases its connections."""
 
     @abstractmethod
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
@@ -53,19 +68,14 @@ class Output(ABC):
         """
 
 
-def output_of(
-    declared: type[Table] | Projection | AtLeastOnce, dialect: str, *, at_once: int, patience_s: float
-) -> Output:
-    """``dialect`` is the database's; the last two are for ``AtLeastOnce``.
-
-    Raises ``ConfigurationError`` for anything else.
-    """
+def output_of(declared: type[Table] | Projection | AtLeastOnce, dialect: str, settings: ProjectionSettings) -> Output:
+    """Raises ``ConfigurationError`` for anything that is not a projection."""
     if isinstance(declared, type) and issubclass(declared, Table):
-        return _Rows(declared, dialect)
+        return Rows(declared, dialect)
     if isinstance(declared, Projection):
-        return _Statements(declared)
+        return _Statements(declared, dialect)
     if isinstance(declared, AtLeastOnce):
-        return _Recipient(declared, at_once, patience_s)
+        return _Recipient(declared, settings.tell_at_once, settings.tell_timeout_s)
     raise ConfigurationError(
         f"{declared!r} cannot be filled: give the class of a Table, or an instance of a Projection or AtLeastOnce"
     )
@@ -86,26 +96,35 @@ async def _called(work: Awaitable[None]) -> None:
         raise RuntimeError("what it waited for was cancelled") from error
 
 
-def _by_stream(records: Sequence[Recorded]) -> dict[str, list[Recorded]]:
-    by_stream: dict[str, list[Recorded]] = defaultdict(list)
+def by_stream(records: Sequence[Recorded]) -> dict[str, list[Recorded]]:
+    grouped: dict[str, list[Recorded]] = defaultdict(list)
     for record in records:
-        by_stream[record.stream].append(record)
-    return by_stream
+        grouped[record.stream].append(record)
+    return grouped
 
 
-class _Rows(Output):
-    """Rows of a ``Table``: those of many entities are read, changed and stored together."""
+async def _failure_of(work: Callable[[], Awaitable[None]]) -> Exception | None:
+    """Runs ``work`` and returns its error, unless that is temporary."""
+    try:
+        await work()
+    except Exception as error:
+        if is_passing(error):
+            raise
+        return error
+    return None
+
+
+class Rows(Output):
+    """The rows of a ``Table``. Those of many entities are read, changed and stored together."""
+
+    names_indexes = True
 
     def __init__(self, table: type[Table], dialect: str) -> None:
         self._table = table
-        self._columns = Columns(table, dialect)
-        sql, key, version = self._columns.sql, self._columns.key, self._columns.version
-        wanted = key.in_(sa.bindparam("ids"))
-        if version is not None:
-            wanted = sa.tuple_(key, version).in_(sa.select(key, sa.func.max(version)).where(wanted).group_by(key))
-        self._read_newest, self._store = sa.select(sql).where(wanted), upsert(dialect, sql)
+        self._dialect = dialect
         sources = Sources(table, table.handlers, () if table.entity is None else (table.entity,))
-        super().__init__(table.table_name, table.table_version, sources, {table.table_name: self._columns.sql})
+        super().__init__(table.table_name, table.table_version, sources, {})
+        self.store_as_json(())
         if len(self.sources.types) > 1:
             names = " and ".join(sorted(self.sources.types))
             raise DeclarationError(
@@ -113,121 +132,124 @@ class _Rows(Output):
                 f"meant, as in class {table.__qualname__}(Table, entity=...), or make it a Projection"
             )
 
+    @property
+    def excludes_old(self) -> bool:
+        return self._has_new_columns
+
+    def store_as_json(self, columns: Collection[str]) -> None:
+        self.columns = Columns(self._table, self._dialect, columns)
+        sql, key, version = self.columns.sql, self.columns.key, self.columns.version
+        self.tables, self.convertible = {self.name: sql}, self.columns.convertible
+        self._has_new_columns = len(columns) < len(self.convertible)
+        wanted = key.in_(sa.bindparam("ids"))
+        self._delete = sa.delete(sql).where(wanted)
+        if version is not None:
+            wanted = sa.tuple_(key, version).in_(sa.select(key, sa.func.max(version)).where(wanted).group_by(key))
+        self._read_newest, self._upsert = sa.select(sql).where(wanted), upsert(self._dialect, sql)
+
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
-        by_id = {stream.partition("/")[2]: some for stream, some in _by_stream(records).items()}
+        by_id = {stream.partition("/")[2]: some for stream, some in by_stream(records).items()}
         failures: dict[str, FailedEvent] = {}
         for id in [id for id in by_id if not is_text(id)]:
             first = by_id.pop(id)[0]
             failures[first.stream] = FailedEvent(first, ValueError(f"{id!r} is no text that a database keeps"))
+        await self._take_bisecting(db, by_id, failures)
+        return failures
+
+    async def _take_bisecting(
+        self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
+    ) -> None:
+        """If a row cannot be read or the database rejects one, halves the batch until the event is found."""
+        error = await _failure_of(lambda: self._take(db, by_id, failures)) if by_id else None
+        if error is None:
+            return
+        items = list(by_id.items())
+        if len(items) > 1:
+            for half in (items[: len(items) // 2], items[len(items) // 2 :]):
+                await self._take_bisecting(db, dict(half), failures)
+            return
+        [(id, records)] = items
+        if len(records) == 1:
+            failures[records[0].stream] = FailedEvent(records[0], error)
+            return
+        for some in (records[: len(records) // 2], records[len(records) // 2 :]):
+            if records[0].stream not in failures:
+                await self._take_bisecting(db, {id: some}, failures)
+
+    async def _take(
+        self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
+    ) -> None:
         found = await db.execute(self._read_newest, {"ids": list(by_id)})
         names = list(found.keys())
         before = {
             row[self._table.key_name]: row for row in (dict(zip(names, each, strict=True)) for each in found.all())
         }
-        rows: dict[str, list[dict[str, Any]]] = {}
-        for id, some in by_id.items():
-            rows[id], failure = self._made(id, some, before.get(id))
+        rows: list[dict[str, Any]] = []
+        deleted: list[str] = []
+        failed: dict[str, FailedEvent] = {}
+        for id, records in by_id.items():
+            made, is_deleted, failure = fold(self.columns, self.sources, id, records, before.get(id))
+            rows += made
+            if is_deleted:
+                deleted.append(id)
             if failure is not None:
-                failures[failure.record.stream] = failure
-        try:
-            await self._upsert(db, [row for some in rows.values() for row in some])
-        except Exception as error:
-            if is_passing(error):
-                raise
-            # The database refuses one of them, and has to be asked which.
-            for id, mine in rows.items():
-                try:
-                    await self._upsert(db, mine)
-                except Exception as error:
-                    if is_passing(error):
-                        raise
-                    first = by_id[id][0]
-                    failures[first.stream] = FailedEvent(first, error)
-        return failures
-
-    async def _upsert(self, db: AsyncConnection, rows: list[dict[str, Any]]) -> None:
-        if rows:
+                failed[failure.record.stream] = failure
+        if rows or deleted:
             async with db.begin_nested():
-                await db.execute(self._store, rows)
-
-    def _made(
-        self, id: str, records: Sequence[Recorded], before: Any
-    ) -> tuple[list[dict[str, Any]], FailedEvent | None]:
-        """The rows after as many of these events as there are until one fails, and that one."""
-        version, failure, checks = self._table.version_name, None, False
-        has_moments = bool(self._columns.moments)
-        while records:
-            taken, is_changed = 0, False
-            rows: list[dict[str, Any]] = []
-            try:
-                row = self._table(**{self._table.key_name: id}) if before is None else self._columns.of_sql(before)
-                for record in records:
-                    if (found := self.sources.read(record)) is not None:
-                        function, arguments = found
-                        function(row, *arguments)
-                        if has_moments:
-                            self._columns.in_utc(row)
-                        is_changed = True
-                        if version is not None:
-                            setattr(row, version, record.sequence)
-                        if version is not None or checks:
-                            rows.append(self._columns.to_sql(row))
-                    taken += 1
-                if version is not None:
-                    return rows, failure
-                return [self._columns.to_sql(row)] if is_changed else [], failure
-            except Exception as error:  # noqa: BLE001 - whatever the table's method raises
-                if taken == len(records) and not checks:
-                    # The row cannot be stored. Which event has made it so is looked for only now.
-                    checks = True
-                    continue
-                taken = min(taken, len(records) - 1)
-                failure = FailedEvent(records[taken], error)
-                # What it has changed before it failed does not count.
-                records = records[:taken]
-        return [], failure
+                if deleted:
+                    await db.execute(self._delete, {"ids": deleted})
+                if rows:
+                    await db.execute(self._upsert, rows)
+        failures |= failed
 
 
 class _Statements(Output):
     """Runs the methods of a ``Projection``."""
 
-    def __init__(self, projection: Projection) -> None:
+    def __init__(self, projection: Projection, dialect: str) -> None:
         sources = Sources(type(projection), projection.handlers, projection.entities)
-        super().__init__(projection.projection_name, projection.projection_version, sources, projection.tables)
+        tables = tables_in(projection, dialect)
+        super().__init__(projection.projection_name, projection.projection_version, sources, tables)
         self._projection = projection
+        self.ordered = projection.projection_ordered
 
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
         # All nodes may change the same rows, in any order: one after the other, they cannot wait for each other.
         mine = STATE.c.name == self.name, STATE.c.version == self.version
         await db.execute(sa.select(STATE.c.state).where(*mine).with_for_update())
-        try:
-            async with db.begin_nested():
-                for record in records:
-                    await self._handle(db, record)
-        except Exception as error:
-            if is_passing(error):
-                raise
-        else:
-            return {}
-        # One of them went wrong, and has to be told from the others.
         failures: dict[str, FailedEvent] = {}
+        if not records or await self._try(db, records) is None:
+            return failures
         for record in records:
-            if record.stream not in failures:
-                try:
-                    async with db.begin_nested():
-                        await self._handle(db, record)
-                except Exception as error:
-                    if is_passing(error):
-                        raise
-                    failures[record.stream] = FailedEvent(record, error)
+            if record.stream not in failures and (error := await self._try(db, [record])) is not None:
+                failures[record.stream] = FailedEvent(record, error)
+                if self.ordered:
+                    break
         return failures
 
-    async def _handle(self, db: AsyncConnection, record: Recorded) -> None:
-        if (found := self.sources.read(record)) is not None:
-            function, arguments = found
-            await _called(function(self._projection, *arguments, db))
+    async def _try(self, db: AsyncConnection, records: Sequence[Recorded]) -> Exception | None:
+        """Handles all of these events or none, and returns the error."""
+        try:
+            return await _failure_of(lambda: self._handle(db, records))
+        except DBAPIError as error:
+            # A handler whose statement always times out must not stall the other entities.
+            if getattr(error.orig, "sqlstate", None) == _STATEMENT_TIMEOUT:
+                return error
+            raise
+
+    async def _handle(self, db: AsyncConnection, records: Sequence[Recorded]) -> None:
+        async with db.begin_nested():
+            for record in records:
+                if (found := self.sources.read(record)) is not None:
+                    function, arguments = found
+                    await _called(function(self._projection, *arguments, db))
+            if db.dialect.name == "postgresql":
+                # Deferred constraints must fail here. At the commit, nothing tells which event broke them.
+                async with db.begin_nested() as probe:
+                    await db.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+                    await probe.rollback()
 
 
 class _Recipient(Output):
@@ -244,7 +266,7 @@ class _Recipient(Output):
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         # A bound for each call: nobody waits for those that are tried again beside it.
         slots = asyncio.Semaphore(self._at_once)
-        told = await asyncio.gather(*(self._tell(some, slots) for some in _by_stream(records).values()))
+        told = await asyncio.gather(*(self._tell(some, slots) for some in by_stream(records).values()))
         return {failure.record.stream: failure for failure in told if failure is not None}
 
     async def _tell(self, records: Sequence[Recorded], slots: asyncio.Semaphore) -> FailedEvent | None:

@@ -10,8 +10,9 @@ import sqlalchemy as sa
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
 from actorkit.projection.events import EventHandler, handlers_of
+from actorkit.projection.names import versioned_name
 
-__all__ = ["AtLeastOnce", "Projection"]
+__all__ = ["AtLeastOnce", "Projection", "tables_in"]
 
 _DECLARED: Final = "actorkit.declared"
 
@@ -36,24 +37,39 @@ class Projection:
     Tables that are members of the class are created, as ``customer_1`` for version 1, and shown as ``customer``. Raise
     the version when rows would come out otherwise than before: new ones are filled beside the old ones, and then shown
     in their place. Events of an entity come in their order; events of different entities come in any.
+
+    With ``ordered=True`` no event comes before its cause. One process then runs the whole projection, and an event that
+    fails stops it.
     """
 
     projection_name: ClassVar[str]
     projection_version: ClassVar[int]
+    projection_ordered: ClassVar[bool] = False
     entities: ClassVar[Sequence[type[Any]]]
     handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
     """The SQL tables, by the names under which they are shown."""
 
     def __init_subclass__(
-        cls, *, name: str | None = None, version: int = 1, entities: Sequence[type[Any]] = (), **options: Any
+        cls,
+        *,
+        name: str | None = None,
+        version: int = 1,
+        entities: Sequence[type[Any]] = (),
+        ordered: bool | None = None,
+        **options: Any,
     ) -> None:
-        """Declares a projection of the events of ``entities``, or else of all that have them."""
+        """Declares a projection of the events of ``entities``, or else of all that have them.
+
+        A subclass inherits ``ordered``.
+        """
         super().__init_subclass__(**options)
         if version < 1:
             raise DeclarationError(f"the version of {cls.__qualname__} must be at least 1, not {version}")
         cls.projection_name = cls.__name__.lower() if name is None else name
         cls.projection_version = version
+        if ordered is not None:
+            cls.projection_ordered = ordered
         cls.entities = entities
         cls.handlers = handlers_of(cls, waits=True, gets_database=True)
         cls.tables = {}
@@ -107,12 +123,26 @@ class AtLeastOnce:
         cls.everything = everything
 
 
-def _versioned(table: sa.Table, version: int) -> sa.Table:
+def tables_in(projection: Projection, dialect: str) -> dict[str, sa.Table]:
+    """Returns a projection's tables with names that fit the database, and gives the instance those that differ."""
+    tables: dict[str, sa.Table] = {}
+    for name, table in projection.tables.items():
+        tables[name] = _versioned(table.info[_DECLARED], projection.projection_version, dialect)
+        if tables[name].name != table.name:
+            for attribute in dir(type(projection)):
+                if getattr(type(projection), attribute) is table:
+                    setattr(projection, attribute, tables[name])
+        elif {index.name for index in tables[name].indexes} == {index.name for index in table.indexes}:
+            tables[name] = table  # It may have DDL listeners.
+    return tables
+
+
+def _versioned(table: sa.Table, version: int, dialect: str = "") -> sa.Table:
     """The table as it is created: with its version in its name, and in those of its indexes."""
     if table.foreign_keys:
         raise DeclarationError(f"the table {table.name} has foreign keys, but others than this version are shown, too")
-    own = table.to_metadata(sa.MetaData(), name=f"{table.name}_{version}")
+    own = table.to_metadata(sa.MetaData(), name=versioned_name(dialect, table.name, version))
     for index in own.indexes:
-        index.name = sa.sql.quoted_name(f"{index.name}_{version}", quote=None)
-    own.info[_DECLARED] = table
+        index.name = sa.sql.quoted_name(versioned_name(dialect, str(index.name), version), quote=None)
+    own.info = {**own.info, _DECLARED: table}
     return own

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, Self
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
+from actorkit._util.bare_loop import BareLoop
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.standby import StandbyStore
@@ -18,10 +19,14 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection.engine import engine_of
-from actorkit.projection.filler import EventSource, Filler, ProjectionSettings
+from actorkit.projection.layout import prepare
 from actorkit.projection.migrations import migrate
-from actorkit.projection.outputs import Output, output_of
+from actorkit.projection.ordered import OrderedProjector
+from actorkit.projection.outputs import Output, Rows, output_of
+from actorkit.projection.progress import Progress
 from actorkit.projection.projection import AtLeastOnce, Projection
+from actorkit.projection.projector import EventSource, Projector
+from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.sharding.region import Region
 
@@ -68,18 +73,30 @@ class Projections:
             source = _Apart(source.store)
         self._store = source.store if isinstance(events, str) else None
         """Open for this alone."""
-        dialect, at_once, patience_s = self.engine.dialect.name, settings.tell_at_once, settings.tell_timeout_s
-        outputs = [output_of(each, dialect, at_once=at_once, patience_s=patience_s) for each in projections]
+        outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.
         write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
-        self._fillers = {output.name: Filler(source, self.engine, output, settings, write_lock) for output in outputs}
-        if len(self._fillers) < len(outputs):
+        self._source = source
+        self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
+        self._projectors = {
+            each.name: (OrderedProjector if each.ordered else Projector)(
+                source, self._progress[each.name], each, settings
+            )
+            for each in outputs
+        }
+        if len(self._projectors) < len(outputs):
             raise ConfigurationError("two of these projections have the same name: give one another by name=...")
         self._outputs = dict(zip(projections, outputs, strict=True))
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Self:
-        """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away."""
+        """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away, and
+        ``ConfigurationError`` if a name is taken or a table exists with other columns."""
+        if isinstance(asyncio.get_running_loop(), BareLoop):
+            raise ConfigurationError(
+                "Projections need a real database, which a test on virtual time cannot reach. Use the fixture "
+                "table_rows there, or start ActorSystem('memory://') in an ordinary async test."
+            )
         try:
             if isinstance(self._store, KeptStore):
                 await self._store.find()
@@ -88,18 +105,18 @@ class Projections:
         except BaseException:
             await self._close()
             raise
-        self._tasks = [asyncio.create_task(filler.run()) for filler in self._fillers.values()]
+        self._tasks = [asyncio.create_task(each.run()) for each in self._projectors.values()]
         return self
 
     async def _prepare(self) -> None:
         for attempt in range(1, _STARTS + 1):
             try:
                 await migrate(self.engine)
-                for filler in self._fillers.values():
-                    await filler.prepare()
+                for output in self._outputs.values():
+                    await prepare(self._source.store, self._progress[output.name], output)
                 return
             except (SQLAlchemyError, OSError):
-                # Nodes that start together create the same tables, and all but one fail.
+                # A lock may time out, and release 7f5fd7a creates tables without taking one.
                 if attempt == _STARTS:
                     raise
                 await asyncio.sleep(0.1 * attempt)
@@ -113,6 +130,8 @@ class Projections:
         await self._close()
 
     async def _close(self) -> None:
+        for output in self._outputs.values():
+            await output.close()
         await self.engine.dispose()
         if self._store is not None:
             await self._store.close()
@@ -120,15 +139,26 @@ class Projections:
     def table(self, table: type[Table]) -> sa.Table:
         """The SQL table for queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program,
         also while that is filled and another one is shown."""
-        (sql,) = self._output(table).tables.values()
+        output = self._output(table)
+        if isinstance(output, Rows):
+            return output.columns.for_queries()
+        (sql,) = output.tables.values()
         return sql
 
     async def caught_up(self, projection: type[Table] | Projection | AtLeastOnce) -> None:
-        """Returns once it has all that is stored now, of all entities, but for what was put aside.
+        """Returns once it has consumed all that is stored now, except for dead letters and the events behind them.
 
-        That may take as long as a rebuild does. Raises ``ConfigurationError`` where it follows another journal.
+        That may take as long as a rebuild. Raises ``ProjectionStopped``, a ``ConfigurationError``, if it needs an
+        operator: the journal is not the one that it followed, dead letters block it, or its version cannot be shown.
         """
-        await self._fillers[self._output(projection).name].caught_up()
+        await self._projectors[self._output(projection).name].caught_up()
+
+    async def problem(self, projection: type[Table] | Projection | AtLeastOnce, *, deadline_s: float = 10.0) -> str:
+        """Returns why it needs an operator, dead letters included, or an empty text if all is well.
+
+        First waits up to ``deadline_s`` for the retries of dead letters that follow a start.
+        """
+        return await self._projectors[self._output(projection).name].problem(deadline_s)
 
     async def reached(
         self,
@@ -147,7 +177,7 @@ class Projections:
         types = list(output.sources.types) if entity is None else [entity_type_of(entity).name]
         if len(types) > 1:
             raise ConfigurationError(f"{output.name} has events of {' and '.join(types)}: say whose, as in entity=Pool")
-        await self._fillers[output.name].reached(f"{types[0]}/{id}", deadline_s)
+        await self._projectors[output.name].reached(f"{types[0]}/{id}", deadline_s)
 
     def _output(self, projection: type[Table] | Projection | AtLeastOnce) -> Output:
         if projection not in self._outputs:

@@ -17,9 +17,15 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
 from actorkit.projection.events import EventHandler, handlers_of
 
-__all__ = ["Table", "key"]
+__all__ = ["DeletedKey", "Table", "key"]
 
 _OWN: Final = frozenset({"table_name", "table_version", "key_name", "version_name", "handlers", "entity", "indexes"})
+
+
+class DeletedKey(str):
+    """The key of a row that a handler has deleted. A row has no other place for that mark."""
+
+    __slots__ = ()
 
 
 class _Key:
@@ -120,3 +126,8 @@ class Table(msgspec.Struct, metaclass=TableMeta):
     version_name: ClassVar[str | None]
     """Set: there is a row for each version."""
     handlers: ClassVar[dict[type[Event], EventHandler]]
+
+    def delete(self) -> None:
+        """Deletes the row when the handler returns. In a table with a row for each version, it deletes all of the
+        entity's rows. A later event begins a new row with the fields' defaults."""
+        setattr(self, self.key_name, DeletedKey(getattr(self, self.key_name)))

@@ -26,7 +26,8 @@ from actorkit.persistence.meaning import canonical
 from actorkit.projection.columns import Columns
 from actorkit.projection.events import Sources, cause_of
 from actorkit.projection.kept import CURSOR, LETTER, WAITING
-from actorkit.projection.table import Table
+from actorkit.projection.layout import json_columns_of
+from actorkit.projection.table import DeletedKey, Table
 
 __all__ = ["verify_table"]
 
@@ -61,6 +62,9 @@ async def verify_table(
     """
     (entity_type,) = Sources(table, table.handlers, () if table.entity is None else (table.entity,)).types.values()
     columns = Columns(table, engine.dialect.name)
+    async with engine.connect() as db:
+        as_json = await db.run_sync(json_columns_of, columns.sql.name, columns.convertible)
+    columns = Columns(table, engine.dialect.name, as_json)
     heads = {each.shard: each.head for each in await store.status()}
     streams: dict[int, list[str]] = {shard: [] for shard in range(store.shards)}
     last = ""
@@ -139,6 +143,9 @@ async def _made(
             if handler is None or (handler.when is not None and not handler.when(event)):
                 continue
             handler.function(*(row, event, cause_of(record)) if handler.wants_cause else (row, event))
+            if isinstance(getattr(row, table.key_name), DeletedKey):
+                row, rows, exists = table(**{table.key_name: id}), [], False
+                continue
             columns.in_utc(row)
             exists = True
             if table.version_name is not None:

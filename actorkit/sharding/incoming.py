@@ -46,6 +46,7 @@ class Incoming:
 
     def _take(self, peer: Peer, message: RemoteCall) -> None:
         self.received += 1
+        self._region.stamps.observe(message.stamp)
         sender, region, pid = peer.address, self._region, PersistenceId(message.entity_type, message.entity_id)
         try:
             handler = region.handler(pid.type, message.handler)
@@ -91,7 +92,10 @@ class Incoming:
             return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {unfit}")
         fill = _FILL[call.handler.kind] if len(reply) > _SMALL_BYTES else inf
         try:
-            if self._remoting.send(sender, RemoteReply(number, reply), fill) or fill == inf:
+            if (
+                self._remoting.send(sender, RemoteReply(number, reply, None, self._region.stamps.last), fill)
+                or fill == inf
+            ):
                 # What is always taken, except where nobody waits for it.
                 return None
             full = self._remoting.full(sender, fill)
@@ -104,11 +108,12 @@ class Incoming:
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
         """Tells the sender, however much waits for it already: there is at most one answer for each of its calls."""
+        stamp = self._region.stamps.last
         try:
-            self._remoting.send(sender, RemoteReply(number, failure=failure_of(error, str(pid))), inf)
+            self._remoting.send(sender, RemoteReply(number, b"", failure_of(error, str(pid)), stamp), inf)
         except WireError as unfit:
             unknown = OutcomeUnknown(str(pid), f"how it ended cannot travel: {unfit}")
-            self._remoting.send(sender, RemoteReply(number, failure=failure_of(unknown, str(pid))), inf)
+            self._remoting.send(sender, RemoteReply(number, b"", failure_of(unknown, str(pid)), stamp), inf)
 
     def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:
         call.withdraw()

@@ -19,8 +19,10 @@ import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
-from actorkit.errors import JournalError, JournalFailed
+from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
 from actorkit.journal.protocols import Acquired, Held, Store
+from actorkit.persistence.records import stamp_of
+from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.messages import ShardReleased, ShardsOwned
@@ -59,6 +61,7 @@ class Leases:
         lost: Callable[[Shard], None],
         quiet: Callable[[Shard], bool],
         fatal: Callable[[JournalFailed], None],
+        stamps: Stamps,
     ) -> None:
         """Calls ``acquired(shard, unbroken, head)``, and ``lost(shard)`` for one that is lost or handed off. Nothing
         happens unless ``keep_acquiring`` and ``keep_handing_off`` run."""
@@ -69,6 +72,7 @@ class Leases:
         self._acquired = acquired
         self._lost = lost
         self._fatal = fatal
+        self._stamps = stamps
         self._loop = asyncio.get_running_loop()
         self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet)
@@ -181,7 +185,7 @@ class Leases:
             numbers = [shard.number for shard in self.shards if shard.wanted]
             if not owner or not numbers:
                 continue
-            answers = await self._request(self._store.acquire(numbers, owner=owner), "leases.not_acquired")
+            answers = await self._request(self._acquire(numbers, owner), "leases.not_acquired")
             if answers is None:
                 failures += 1
                 await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
@@ -189,6 +193,16 @@ class Leases:
             else:
                 failures = 0
                 await self._take(answers, owner)
+
+    async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
+        """Acquires shards, and reads the stamps of their last records so that new records get greater ones."""
+        answers = await self._store.acquire(numbers, owner=owner)
+        last = {each.shard: (each.head - 1, each.head) for each in answers if isinstance(each, Acquired) and each.head}
+        # A damaged record must not keep the shards from being served.
+        with suppress(JournalCorrupt):
+            for record in await self._store.read_logs(last) if last else ():
+                self._stamps.observe(stamp_of(record.metadata) or record.time_us)
+        return answers
 
     async def _take(self, answers: Sequence[Acquired | Held], owner: str) -> None:
         unwanted: dict[int, int] = {}

@@ -80,6 +80,8 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
     driver: tuple[_Count, _Count] | None = None
     """The shard of the run whose step this is, if any, and the epoch since which the sender has owned it."""
+    stamp: _Count = 0
+    """The sender's hybrid logical clock."""
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -118,6 +120,8 @@ class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="s
     reply: bytes = b""
     """Encoded by the handler's signature, unless it failed."""
     failure: Failure | None = None
+    stamp: _Count = 0
+    """The sender's hybrid logical clock."""
 
 
 class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-return"):

@@ -73,6 +73,7 @@ class Region:
         """Takes calls, and shards once ``cluster`` is started. ``unread`` is as ``Entities`` has it."""
         settings = self._settings
         self._services = services
+        self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(self._node), type_of=self.known, unread=unread)
         self.leases = Leases(
             services.store,
@@ -83,11 +84,18 @@ class Region:
             lost=self.evict,
             quiet=self.memory.is_quiet,
             fatal=services.fatal,
+            stamps=self.stamps,
         )
         self.shards = self.leases.shards
         self.routing = Routing(self.shards, settings=settings, randomness=services.randomness)
         self.router = Router(
-            self.routing, cluster, remoting, self.memory.deliver, self.drives, margin_s=settings.remote_margin_s
+            self.routing,
+            cluster,
+            remoting,
+            self.memory.deliver,
+            self.drives,
+            margin_s=settings.remote_margin_s,
+            stamps=self.stamps,
         )
         self.begin_task(self.leases.keep_acquiring(), "actorkit.leases")
         self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")

@@ -11,6 +11,7 @@ import msgspec
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
+from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
@@ -32,6 +33,7 @@ class Router:
         drives: Callable[[Call[Any]], bool],
         *,
         margin_s: float,
+        stamps: Stamps,
     ) -> None:
         """``deliver`` takes a call to its entity here, ``drives`` says if a step of a workflow is still this node's to
         take. ``margin_s`` of the time that remains for a call is left for the way back."""
@@ -41,6 +43,7 @@ class Router:
         self._deliver = deliver
         self._drives = drives
         self._margin_s = margin_s
+        self._stamps = stamps
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._told: dict[str, dict[int, int]] = {}
@@ -84,6 +87,7 @@ class Router:
         self.carry_out()
 
     def _answered(self, peer: Peer, message: RemoteReply) -> None:
+        self._stamps.observe(message.stamp)
         call = self._routing.answered(peer.address, message.number)
         if call is not None:
             _end(call, message)
@@ -120,7 +124,7 @@ class Router:
         if remaining_s <= 0:
             return Unavailable(str(call.pid), "too little time was left to send it")
         try:
-            if not self._remoting.send(node, _message(dispatch, remaining_s, now_s - call.begun_s)):
+            if not self._remoting.send(node, _message(dispatch, remaining_s, now_s - call.begun_s, self._stamps.last)):
                 return self._remoting.full(node)
         except WireError as error:
             return Unavailable(str(call.pid), f"it cannot be sent to {node}: {error}")
@@ -129,7 +133,7 @@ class Router:
         return None
 
 
-def _message(dispatch: Dispatch, remaining_s: float, age_s: float) -> RemoteCall:
+def _message(dispatch: Dispatch, remaining_s: float, age_s: float, stamp: int) -> RemoteCall:
     call = dispatch.call
     signature, args = call.handler.signature, call.args
     return RemoteCall(
@@ -148,6 +152,7 @@ def _message(dispatch: Dispatch, remaining_s: float, age_s: float) -> RemoteCall
         age_s,
         signature.digest(args) if signature.may_be_cut else b"",
         call.driver,
+        stamp,
     )
 
 

@@ -7,6 +7,7 @@ fewer rows. So it does not matter when this ends, nor how often it runs.
 from __future__ import annotations
 
 import asyncio
+import glob
 import os
 import signal
 from collections.abc import Callable
@@ -19,7 +20,7 @@ import msgspec
 import sqlalchemy as sa
 from msgspec import UNSET
 
-from actorkit.projection import Cause, Projections, Table, key, on
+from actorkit.projection import Cause, Projections, ProjectionStopped, Table, key, on
 from examples.capacity_service.domain import PoolChanged, PoolCreated, Released, Reserved
 from examples.capacity_service.entity import Pool
 
@@ -53,7 +54,7 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
         if event.capacity is not UNSET:
             self.capacity = event.capacity
         if event.region is not UNSET:
-            self.region = event.region
+            self.region = _storable(event.region)
         self._caused(cause, None, 0)
 
     @on(Reserved)
@@ -66,8 +67,18 @@ class PoolStates(Table, name="pool_state", entity=Pool, indexes=["day"]):
 
     def _caused(self, cause: Cause, reservation: str | None, quantity: int) -> None:
         self.reserved += quantity
-        self.reservation, self.quantity = reservation, quantity
+        self.reservation, self.quantity = _storable(reservation), quantity
         self.day, self.time, self.command = cause.time.date(), cause.time, cause.by
+
+
+def _storable(text: str | None) -> str | None:
+    """Replaces NUL, which a text column cannot hold."""
+    return text and text.replace("\0", "\ufffd")
+
+
+def _literal(path: Path) -> str:
+    """DuckDB takes the path of a file that it reads for a glob pattern."""
+    return glob.escape(str(path.absolute()))
 
 
 async def export(projections: Projections, directory: Path) -> list[date]:
@@ -95,14 +106,16 @@ async def export(projections: Projections, directory: Path) -> list[date]:
 def _rows(file: Path) -> int:
     if not file.exists():
         return 0
-    [(count,)] = duckdb.execute("SELECT num_rows FROM parquet_file_metadata(?)", [str(file)]).fetchall()
+    [(count,)] = duckdb.execute("SELECT num_rows FROM parquet_file_metadata(?)", [_literal(file)]).fetchall()
     return int(count)
 
 
 def _write(lines: Path, file: Path) -> None:
     """Makes the file from lines of JSON; it is there as a whole, or not."""
     unfinished = file.with_suffix(".unfinished")
-    duckdb.read_json(str(lines), format="newline_delimited", columns=_COLUMNS).write_parquet(str(unfinished))
+    duckdb.read_json(
+        _literal(lines), hive_partitioning=False, format="newline_delimited", columns=_COLUMNS
+    ).write_parquet(str(unfinished.absolute()))
     os.replace(unfinished, file)
     lines.unlink()
 
@@ -110,7 +123,8 @@ def _write(lines: Path, file: Path) -> None:
 async def run(
     journal: str, database: str, parquet: Path, every_s: float, once: bool, say: Callable[[str], None]
 ) -> None:
-    """Fills the table and the files until SIGTERM or SIGINT, or ``once``."""
+    """Fills the table and the files until SIGTERM or SIGINT, or ``once``. Raises ``ProjectionStopped`` if events are
+    missing at the end."""
     stopped = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
@@ -118,9 +132,12 @@ async def run(
         while not stopped.is_set():
             if once:
                 await projections.caught_up(PoolStates)
+                await projections.problem(PoolStates)  # Waits for the retries of dead letters.
                 stopped.set()
             for day in await export(projections, parquet):
                 say(f"{parquet}/day={day} is written")
             with suppress(TimeoutError):
                 async with asyncio.timeout(every_s):
                     await stopped.wait()
+        if problem := await projections.problem(PoolStates, deadline_s=0):
+            raise ProjectionStopped(f"The history is incomplete: {problem}.")

@@ -322,7 +322,7 @@ async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_ar
         await asyncio.gather(*(system.get(Box, f"bad-{number}").put(1, "bad") for number in range(3)))
         await boxes.caught_up(Sum)
         await is_soon(boxes, "SELECT count(*) FROM actorkit_dead_letter", [(3,)])
-        while boxes._fillers["sum_of_box"]._goes_on:
+        while not boxes._projectors["sum_of_box"].health.blocked:
             await asyncio.sleep(0.01)
         await asyncio.sleep(0.5)  # a page that it had begun before
         await system.get(Box, "good").put(1)

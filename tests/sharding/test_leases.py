@@ -16,6 +16,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, Fenced, NewEvent
+from actorkit.persistence.stamps import Stamps
 from actorkit.sharding.leases import Leases
 from actorkit.sharding.messages import ShardReleased, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings
@@ -93,6 +94,7 @@ class Process:
             lost=lambda shard: self.lost.append(shard.number),
             quiet=lambda shard: shard.number not in self.busy,
             fatal=lambda error: None,
+            stamps=Stamps(),
         )
 
     def valid(self) -> bool:

@@ -1,0 +1,72 @@
+"""An operator's changes to a projection that touch its tables: rebuilding a version and dropping one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import sqlalchemy as sa
+
+from actorkit.errors import ConfigurationError
+from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
+from actorkit.projection.names import folded, quoted, versioned_name
+from actorkit.projection.views import drop_views, owners, show
+
+__all__ = ["drop", "rebuild"]
+
+
+def rebuild(db: sa.Connection, name: str, version: int) -> None:
+    """Empties a version's tables and resets its cursors, which also clears a stop. Needs ``kept.exclusive``."""
+    state = _locked(db, name, version)
+    for table, other in _tables(db, state).items():
+        if other:
+            raise ConfigurationError(
+                f"Table {table} also holds the rows of projection {other}, so {name} was not rebuilt. Drop one of the "
+                "two with `actorkit projection drop --force`, and give its table another name."
+            )
+        db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
+    db.execute(sa.delete(CURSOR).where(*_its(CURSOR, state)))
+    db.execute(sa.delete(LETTER).where(*_its(LETTER, state), LETTER.c.state.in_(WAITING)))
+    db.execute(sa.update(LETTER).where(*_its(LETTER, state)).values(state="dropped before"))
+    journal = str(Followed("", excludes_old=Followed.parse(state.journal).excludes_old))
+    db.execute(sa.update(STATE).where(*_its(STATE, state)).values(state="filling", journal=journal, problem=""))
+
+
+def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str]:
+    """Deletes a version. Returns the projections that shared a table with it. Needs ``kept.exclusive``."""
+    state = _locked(db, name, version)
+    if state.shown:
+        complete = sa.select(sa.func.max(STATE.c.version)).where(STATE.c.name == name, STATE.c.state == "complete")
+        other = db.scalar(complete.where(STATE.c.version != version))
+        if other is not None:
+            show(db, name, other)
+        elif force:
+            drop_views(db, name, state.tables)
+        else:
+            raise ConfigurationError(
+                f"{name} {version} is shown as {name}, and no other version is complete. Add --force to drop it anyway."
+            )
+    tables = _tables(db, state)
+    for table, sharer in tables.items():
+        if not sharer:
+            db.exec_driver_sql(f"DROP TABLE IF EXISTS {quoted(table)}")
+    for each in (CURSOR, LETTER, STATE):
+        db.execute(sa.delete(each).where(*_its(each, state)))
+    return sorted(set(tables.values()) - {""})
+
+
+def _locked(db: sa.Connection, name: str, version: int) -> sa.Row[Any]:
+    """Waits for the running batches, holds off new ones, and returns the version's state row."""
+    if db.dialect.name == "postgresql":
+        db.exec_driver_sql(f"LOCK TABLE {CURSOR.name} IN EXCLUSIVE MODE")
+    return db.execute(sa.select(STATE).where(STATE.c.name == name, STATE.c.version == version)).one()
+
+
+def _its(table: sa.Table, state: sa.Row[Any]) -> tuple[sa.ColumnElement[bool], ...]:
+    return table.c.name == state.name, table.c.version == state.version
+
+
+def _tables(db: sa.Connection, state: sa.Row[Any]) -> dict[str, str]:
+    """Returns a version's tables, each with the projection that release 7f5fd7a let it share the table with."""
+    dialect, others = db.dialect.name, owners(db, besides=state.name)
+    names = [versioned_name(dialect, table, state.version) for table in state.tables]
+    return {name: others.get(folded(dialect, name), ("", 0))[0] for name in names}

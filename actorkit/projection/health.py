@@ -1,0 +1,233 @@
+"""Decides whether a projection may continue, reports why not, and shows a new version once it has caught up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+import sqlalchemy as sa
+import structlog
+from prometheus_client import Gauge
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Store
+from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
+from actorkit.projection.letters import DeadLetters, Letter
+from actorkit.projection.outputs import Output
+from actorkit.projection.progress import Progress, covers
+from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, heads_of
+from actorkit.projection.views import SwitchFailed, show
+
+__all__ = ["Health", "Problem", "ProjectionStopped", "broken_problem", "journal_id", "journal_problem"]
+
+_log = structlog.get_logger("actorkit.projection")
+_DEAD_LETTERS = Gauge("actorkit_projection_put_aside", "Unresolved dead letters, of all nodes.", ["projection"])
+_STOPPED = Gauge("actorkit_projection_stopped", "1 while a projection needs an operator.", ["projection", "reason"])
+_REASONS: Final = ("diverged", "gap", "journal_behind", "other_journal", "dropped", "dead_letters", "not_shown")
+_CHECKED_AT_ONCE: Final = 16
+"""The number of digests that a routine check compares. The shards take turns."""
+_REPEAT_S: Final = 30.0
+"""The interval at which a problem is logged again, and at which a failed switch is retried."""
+
+
+class ProjectionStopped(ConfigurationError):
+    """A projection will not catch up until an operator acts. The message gives the cause and the remedy."""
+
+
+class Problem(NamedTuple):
+    reason: str
+    """The metric's label."""
+    text: str
+
+
+def journal_id(store: Store) -> str:
+    return sha256(store.secret).hexdigest()[:16]
+
+
+def journal_problem(
+    state: sa.Row[Any], positions: Mapping[int, int], store: Store, heads: Mapping[int, int]
+) -> Problem | None:
+    """Compares a projection's state row and positions with a journal. ``heads`` must be read after ``positions``."""
+    followed, rebuild = Followed.parse(state.journal), _rebuild(state.name, state.version)
+    if followed.stopped:
+        return Problem(followed.stopped, state.problem)
+    if followed.journal not in (journal_id(store), ""):
+        return Problem("other_journal", f"it follows another journal. Correct the journal's URL, or run {rebuild}")
+    for shard, position in positions.items():
+        if (head := heads.get(shard, 0)) < position:
+            text = f"it has consumed shard {shard} up to record {position}, and the journal ends at {head}"
+            return Problem("journal_behind", f"{text}. If the journal was restored or has lost commits, run {rebuild}")
+    return None
+
+
+def broken_problem(broken: BrokenLog, name: str, version: int) -> str:
+    remedy = "Restore the journal from a backup, then run" if broken.reason == "gap" else "Run"
+    return f"{broken}. {remedy} {_rebuild(name, version)}"
+
+
+def _rebuild(name: str, version: int) -> str:
+    return f"`actorkit projection rebuild {name} --version {version}`"
+
+
+class Health:
+    """The result of the latest check of one version of a projection."""
+
+    def __init__(
+        self, store: Store, progress: Progress, letters: DeadLetters, output: Output, letters_max: int
+    ) -> None:
+        self._store = store
+        self._progress = progress
+        self._letters = letters
+        self._output = output
+        self._letters_max = 1 if output.ordered else letters_max
+        self.stopped: Problem | None = None
+        """Set while the projection must not touch its tables."""
+        self.blocked: Problem | None = None
+        """Set while too many dead letters keep it from taking new events."""
+        self.switch_error = ""
+        self.is_active = False
+        """True if it is neither paused nor stopped."""
+        self.letters: list[Letter] = []
+        self.cursors: dict[int, Cursor] = {}
+        self.has_checked = asyncio.Event()
+        self._lock = asyncio.Lock()
+        self._begun = self._done = 0
+        self._is_thorough = True
+        self._generation = 0
+        self._heads: Mapping[int, int] | None = None
+        """The heads at the previous check. Under steady load, the cursors never reach the current ones."""
+        self._reached: Mapping[int, int] | None = None
+        self._logged: Problem | None = None
+        self._log_again_s = self._switch_again_s = 0.0
+
+    def doubt(self) -> None:
+        """Makes the next check compare all digests."""
+        self._is_thorough = True
+
+    async def check(self, *, reached: Mapping[int, int] | None = None) -> None:
+        """Concurrent callers share one check. ``reached`` are heads that the projection has caught up with."""
+        if reached is not None:
+            self._reached, self._switch_again_s = reached, 0.0
+        needed = self._begun + 1
+        async with self._lock:
+            if self._done < needed:
+                self._begun += 1
+                try:
+                    await self._check()
+                except BrokenLog as broken:
+                    await self.stop(broken)
+                    await self._check()
+                self._done = self._begun
+
+    async def stop(self, broken: BrokenLog) -> None:
+        """Stops the projection until it is rebuilt."""
+        self.is_active, self._is_thorough = False, True
+        await self._progress.stop(broken, broken_problem(broken, self._output.name, self._output.version))
+
+    async def _check(self) -> None:
+        reached, self._reached = self._reached, None
+        is_thorough, self._is_thorough = self._is_thorough or self._generation != self._store.generation, False
+        self._generation = self._store.generation
+        try:
+            async with self._progress.engine.connect() as db:
+                state = await self._progress.state(db)
+                self.cursors = await self._progress.cursors(db)
+                self.letters = await self._letters.read(db)
+            heads = await heads_of(self._store)
+            positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
+            self.stopped = await self._why_stopped(state, positions, heads, is_thorough)
+        except BaseException:
+            self.doubt()
+            raise
+        self.is_active = self.stopped is None and state is not None and state.state != "paused"
+        self.blocked = None
+        if (count := len(self.letters)) >= self._letters_max:
+            what = "a dead letter keeps" if count == 1 else f"{count} dead letters keep"
+            self.blocked = Problem(
+                "dead_letters", f"{what} it from taking new events. See `actorkit dead-letters list`"
+            )
+        self.has_checked.set()
+        previous, self._heads = self._heads, heads
+        not_shown = ""
+        if state is not None and self.is_active:
+            await self._register(state)
+            if state.state != "filling":
+                self.switch_error = ""
+            elif any(each is not None and covers(positions, each) for each in (heads, previous, reached)):
+                not_shown = await self._complete()
+        not_shown = not_shown or self.switch_error
+        await self._report(
+            state, self.stopped or self.blocked or (Problem("not_shown", not_shown) if not_shown else None)
+        )
+
+    async def _why_stopped(
+        self, state: sa.Row[Any] | None, positions: Mapping[int, int], heads: Mapping[int, int], is_thorough: bool
+    ) -> Problem | None:
+        if state is None:
+            return Problem("dropped", "it was dropped. Restart the program to create it again")
+        problem = journal_problem(state, positions, self._store, heads)
+        if problem is None:
+            turns = -(-self._store.shards // _CHECKED_AT_ONCE)
+            due = {s: at for s, at in self.cursors.items() if is_thorough or s % turns == self._begun % turns}
+            if digests := await check_cursors(self._store, due):
+                await self._progress.set_digests(digests)
+            return None
+        self.doubt()
+        if problem.reason == "journal_behind":
+            # A standby that lags catches up, and the digests then tell. Without a digest nothing would.
+            for shard, cursor in self.cursors.items():
+                if cursor.digested < cursor.position > heads.get(shard, 0):
+                    text = f"shard {shard} has lost record {cursor.position} in a restore or a fail-over"
+                    raise BrokenLog("diverged", shard, cursor, text)
+        return problem
+
+    async def _register(self, state: sa.Row[Any]) -> None:
+        """Records the events that this release handles and, after a rebuild, the journal."""
+        self._letters.handled_anywhere(state.events)
+        events, followed = {*state.events, *self._output.sources.names}, Followed.parse(state.journal)
+        if len(events) > len(state.events) or not followed.journal:
+            journal = str(Followed(journal_id(self._store), excludes_old=self._output.excludes_old))
+            unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
+            async with self._progress.writing() as db:
+                await db.execute(unchanged.values(events=sorted(events), journal=journal))
+
+    async def _complete(self) -> str:
+        """Shows this version, unless a later one is shown. Returns the reason if dead letters prevent that."""
+        name, version, now_s = self._output.name, self._output.version, asyncio.get_running_loop().time()
+        if now_s < self._switch_again_s:
+            return ""
+        shown_version = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
+        letters = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
+        try:
+            async with self._progress.write_lock, exclusive(self._progress.engine) as db:
+                shown = await db.scalar(shown_version) or 0
+                if shown < version:
+                    counts = {row[0]: row[1] for row in await db.execute(letters.group_by(LETTER.c.version))}
+                    if counts.get(version, 0) > counts.get(shown, 0):
+                        text = "it is not shown because it has more dead letters than the version that is"
+                        return f"{text}. See `actorkit dead-letters list`"
+                    await db.run_sync(show, name, version)
+                filling = self._progress.mine(STATE), STATE.c.state == "filling"
+                await db.execute(sa.update(STATE).where(*filling).values(state="complete"))
+        except SwitchFailed as error:
+            self.switch_error, self._switch_again_s = str(error), now_s + _REPEAT_S
+        else:
+            self.switch_error = ""
+        return ""
+
+    async def _report(self, state: sa.Row[Any] | None, problem: Problem | None) -> None:
+        """Publishes the problem as a metric, in the log, and in the state row for the command line."""
+        name, now_s = self._output.name, asyncio.get_running_loop().time()
+        _DEAD_LETTERS.labels(name).set(len(self.letters))
+        for reason in _REASONS:
+            _STOPPED.labels(name, reason).set(problem is not None and problem.reason == reason)
+        if problem is not None and (problem != self._logged or now_s >= self._log_again_s):
+            _log.error("projection.stopped", projection=name, reason=problem.reason, why=problem.text)
+            self._log_again_s = now_s + _REPEAT_S
+        self._logged, text = problem, "" if problem is None else problem.text
+        if state is not None and state.problem != text:
+            unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
+            async with self._progress.writing() as db:
+                await db.execute(unchanged.values(problem=await storable(db, text)))

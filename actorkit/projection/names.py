@@ -1,0 +1,43 @@
+"""Names of the tables and indexes that projections create. Pure."""
+
+from __future__ import annotations
+
+import string
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Final
+
+__all__ = ["folded", "index_name", "quoted", "versioned_name"]
+
+_POSTGRES_MAX_BYTES: Final = 63
+_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+def versioned_name(dialect: str, name: str, version: int) -> str:
+    """Returns ``name_version``. If that is too long for the database, a hash replaces the end of ``name``."""
+    whole = f"{name}_{version}"
+    if dialect != "postgresql" or len(whole.encode()) <= _POSTGRES_MAX_BYTES:
+        return whole
+    return _shortened(name, f"_{_hash([name])}_{version}")
+
+
+def index_name(table: str, columns: Sequence[str]) -> str:
+    """The hash keeps an index on ``a_b`` apart from one on ``a`` and ``b``."""
+    return _shortened("_".join((table, *columns)), f"_{_hash([table, *columns])}")
+
+
+def folded(dialect: str, name: str) -> str:
+    """Returns the form in which the database compares names: PostgreSQL truncates them, and SQLite ignores case."""
+    return _shortened(name, "") if dialect == "postgresql" else name.translate(_ASCII_LOWER)
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _hash(parts: Sequence[str]) -> str:
+    return sha256("\0".join(parts).encode()).hexdigest()[:10]
+
+
+def _shortened(name: str, suffix: str) -> str:
+    return name.encode()[: _POSTGRES_MAX_BYTES - len(suffix)].decode(errors="ignore") + suffix

@@ -1,0 +1,295 @@
+"""Keeps one projection up to date with the journal, so that each event counts once.
+
+Rows and cursors are stored in one transaction, which begins by moving the cursors from where they were. A process that
+comes second moves nothing and stores nothing. So any number of processes may run, and die at any point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Final, Protocol
+
+import structlog
+from prometheus_client import Counter, Gauge
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from actorkit.errors import JournalError
+from actorkit.ids import shard_of
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.projection.health import Health, ProjectionStopped
+from actorkit.projection.letters import DeadLetters, letters_text
+from actorkit.projection.outputs import Output, is_ended
+from actorkit.projection.progress import Progress, covers
+from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of
+from actorkit.projection.settings import ProjectionSettings
+
+__all__ = ["EventSource", "Projector"]
+
+_log = structlog.get_logger("actorkit.projection")
+
+_CHECK_S: Final = 1.0
+"""The interval between health checks, and the wait after a database has failed."""
+_ASK_S: Final = 0.25
+"""The interval at which a caller that waits for this process checks whether another one was quicker."""
+
+_TAKEN = Counter("actorkit_projection_events", "Events that projections have taken.", ["projection"])
+_LAG = Gauge("actorkit_projection_lag_seconds", "The age of the oldest event in the last batch.", ["projection"])
+
+
+class EventSource(Protocol):
+    """The store and the shards from which a projector reads."""
+
+    @property
+    def store(self) -> Store: ...
+
+    def shards(self) -> Sequence[int]:
+        """The shards whose events this process projects."""
+        ...
+
+    def mark(self) -> object:
+        """A value that usually changes when something was stored in these shards."""
+        ...
+
+
+class Projector:
+    """Runs one version of a projection."""
+
+    def __init__(self, source: EventSource, progress: Progress, output: Output, settings: ProjectionSettings) -> None:
+        self._source = source
+        self._progress = progress
+        self._output = output
+        self._settings = settings
+        self._letters = DeadLetters(progress, output, settings)
+        self._reader = ShardReader(source.store, settings.events_max)
+        self.health = Health(source.store, progress, self._letters, output, settings.letters_max)
+        self._cursors: dict[int, Cursor] = {}
+        self._is_stale = True
+        """True if the stored cursors may differ from ``_cursors``."""
+        self._own: set[int] = set()
+        """The shards that this process read last."""
+        self._mark: object = None
+        self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
+        self._has_moved = asyncio.Event()
+        """Set, and replaced, by each transaction of this process."""
+
+    async def run(self) -> None:
+        """Projects until cancelled."""
+        await self._until_it_works(self._check)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._repeat(self._check, _CHECK_S, first_s=_CHECK_S))
+                group.create_task(self._repeat(self._retry_letters, _CHECK_S))
+                group.create_task(self._repeat(self._project, 0))
+        finally:
+            self._reader.close()
+            if self._asked is not None:
+                self._asked.cancel()
+
+    async def _repeat(self, work: Callable[[], Awaitable[None]], every_s: float, first_s: float = 0) -> None:
+        await asyncio.sleep(first_s)
+        while True:
+            await self._until_it_works(work)
+            await asyncio.sleep(every_s)
+
+    async def _until_it_works(self, work: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                return await work()
+            except asyncio.CancelledError:
+                if is_ended():
+                    raise
+                _log.exception("projection.failed", projection=self._output.name)
+            except (SQLAlchemyError, JournalError, OSError) as error:
+                _log.warning("projection.waits", projection=self._output.name, why=str(error).partition("\n")[0])
+            except Exception:  # noqa: BLE001 - logged with its traceback
+                _log.exception("projection.failed", projection=self._output.name)
+            self._is_stale = True
+            self.health.doubt()
+            await asyncio.sleep(_CHECK_S)
+
+    async def _check(self) -> None:
+        known = dict(self._cursors)
+        await self.health.check()
+        stored = self.health.cursors
+        # A rebuild has reset them.
+        self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())
+
+    async def _retry_letters(self) -> None:
+        if self.health.is_active:
+            await self._letters.retry(self._source.store, set(self._shards()))
+
+    # ----------------------------------------------------------------------------------------------------- projecting
+
+    def _shards(self) -> Sequence[int]:
+        return self._source.shards()
+
+    async def _project(self) -> None:
+        try:
+            if self.health.is_active and await self._advance():
+                return
+        except BrokenLog as broken:
+            self._is_stale = True
+            await self.health.stop(broken)
+            await self.health.check()
+        await asyncio.sleep(self._settings.poll_s)
+
+    async def _advance(self) -> bool:
+        """Projects one batch. Returns True if more is waiting."""
+        # The mark may miss a change, so the log is also read once a second.
+        mark = self._source.mark(), int(asyncio.get_running_loop().time() / _CHECK_S)
+        if self.health.blocked or (mark == self._mark and not self._is_stale):
+            return False
+        shards = self._shards()
+        self._own = set(shards)
+        if self._is_stale or any(shard not in self._cursors for shard in shards):
+            self._is_stale = False
+            self._cursors = await self._progress.load(shards)
+        pages = await self._reader.next(shards, self._cursors)
+        if not pages:
+            self._mark = mark
+            self._moved(())
+            return False
+        self._moved(await (self._store(pages) if self._output.telling is None else self._deliver(pages)))
+        return self._reader.has_more
+
+    async def _store(self, pages: Sequence[Page]) -> Sequence[Page]:
+        async with self._progress.writing() as db:
+            moved = await self._move(db, pages)
+            batch = self._letters.sort(_records(moved), await self._letters.waiting(db))
+            await self._letters.add(db, {**batch.foreign, **await self._output.take(db, batch.wanted)}.values())
+        return moved
+
+    async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
+        """Delivers the events first, and then moves the cursors."""
+        async with self._progress.engine.connect() as db:
+            before = self._letters.sort(_records(pages), await self._letters.waiting(db))
+        failures = await self._output.take(None, before.wanted)
+        async with self._progress.writing() as db:
+            moved = await self._move(db, pages)
+            # Meanwhile a dead letter may have been resolved, and another release may have started.
+            waiting = await self._letters.waiting(db)
+            behind = {stream: each for stream, each in before.behind.items() if stream not in waiting}
+            failures = {**self._letters.sort(_records(moved), ()).foreign, **failures, **behind}
+            shards = {page.shard for page in moved}
+            await self._letters.add(db, [each for each in failures.values() if each.record.shard in shards])
+        return moved
+
+    async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> list[Page]:
+        moved, events = await self._progress.move(db, pages)
+        self._letters.handled_anywhere(events)
+        self._is_stale |= len(moved) < len(pages)
+        return moved
+
+    def _moved(self, pages: Sequence[Page]) -> None:
+        """Takes note of the pages that were committed."""
+        oldest_us = min((page.records[0].time_us for page in pages), default=None)
+        _LAG.labels(self._output.name).set(0 if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6))
+        if pages:
+            _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
+            self._cursors |= {page.shard: page.last for page in pages}
+            self._has_moved.set()
+            self._has_moved = asyncio.Event()
+
+    # -------------------------------------------------------------------------------------------------------- waiting
+
+    async def caught_up(self) -> None:
+        """Returns once all stored events are consumed and a new version is shown. Raises ``ProjectionStopped``."""
+        heads, health = await heads_of(self._source.store), self.health
+        while True:
+            is_done = covers((await self._how_far())[0], heads)
+            if is_done or self._obstacle():
+                health.doubt()
+                await health.check(reached=heads if is_done else None)
+                why = health.stopped.text if health.stopped else health.switch_error if is_done else self._obstacle()
+                if why:
+                    raise ProjectionStopped(f"Projection {self._output.name} is stopped: {why}.")
+                if is_done:
+                    return
+            await asyncio.sleep(self._settings.poll_s)
+            await self._wait_for_own_progress(heads)
+
+    def _obstacle(self) -> str:
+        """Returns the reason if the projection will not advance by itself."""
+        health = self.health
+        if health.stopped:
+            return health.stopped.text
+        # A receiver may come back, but a handler that has failed in this process will fail again.
+        if health.blocked and self._output.telling is None and not self._has_untried_letters():
+            return health.blocked.text
+        return ""
+
+    def _has_untried_letters(self) -> bool:
+        shards = set(self._shards())
+        return any(each.shard in shards and self._letters.is_untried(each) for each in self.health.letters)
+
+    async def problem(self, deadline_s: float) -> str:
+        """Returns why it needs an operator, after waiting for the retries that this process is about to make."""
+        health, until_s = self.health, asyncio.get_running_loop().time() + deadline_s
+        await health.check()
+        while health.is_active and self._has_untried_letters() and asyncio.get_running_loop().time() < until_s:
+            await asyncio.sleep(_ASK_S)
+            await health.check()
+        if problem := health.stopped or health.blocked:
+            return problem.text
+        return letters_text(len(health.letters)) if health.letters else health.switch_error
+
+    async def reached(self, stream: str, deadline_s: float) -> None:
+        """Returns once everything stored of an entity by now is consumed. Raises ``TimeoutError``."""
+        store, health = self._source.store, self.health
+        shard = shard_of(stream, store.shards)
+        head = next(each.head for each in await store.status([shard]))
+        why = "it is behind"
+        try:
+            async with asyncio.timeout(deadline_s):
+                await health.has_checked.wait()
+                while True:
+                    await self._wait_for_own_progress({shard: head}, min(_ASK_S, deadline_s / 2))
+                    positions, waiting = await self._how_far()
+                    if health.stopped:
+                        why = health.stopped.text
+                    elif stream in waiting:
+                        why = (
+                            f"event {waiting[stream]} was put aside as a dead letter. See `actorkit dead-letters list`"
+                        )
+                    elif positions.get(shard, 0) < head:
+                        why = f"it is {head - positions.get(shard, 0)} records behind"
+                        why += f", and {health.blocked.text}" if health.blocked else ""
+                    else:
+                        return
+                    await asyncio.sleep(self._settings.poll_s)
+        except TimeoutError as error:
+            text = f"{self._output.name} has not taken all of {stream} within {deadline_s:g} s: {why}"
+            raise TimeoutError(text) from error
+
+    async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
+        """Reads the positions and the dead letters, once for all concurrent callers."""
+        if self._asked is None or self._asked.done():
+            self._asked = asyncio.create_task(self._ask())
+        return await asyncio.shield(self._asked)
+
+    async def _ask(self) -> tuple[dict[int, int], dict[str, int]]:
+        # In this order, so that the dead letters include all that the cursors have passed.
+        async with self._progress.engine.connect() as db:
+            return await self._progress.positions(db), await self._letters.waiting(db)
+
+    async def _wait_for_own_progress(self, heads: Mapping[int, int], at_most_s: float = _ASK_S) -> None:
+        """Waits while this process is working towards these heads. Polling the database would only slow it down."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(at_most_s):
+                while self.health.is_active and not self.health.blocked and self._is_short_of(heads):
+                    await self._has_moved.wait()
+
+    def _is_short_of(self, heads: Mapping[int, int]) -> bool:
+        cursors = self._cursors
+        return any(
+            shard in self._own and cursors.get(shard, Cursor(0)).position < head for shard, head in heads.items()
+        )
+
+
+def _records(pages: Sequence[Page]) -> Iterator[Recorded]:
+    return chain.from_iterable(page.records for page in pages)

@@ -1,0 +1,163 @@
+"""Reads the shards' logs, and checks that they still are the logs that a projection has followed.
+
+A cursor holds a position and a digest of the record there. Every read begins with that record, so a journal that was
+restored, or that lost commits in a fail-over, is noticed even after it has grown past the cursor again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
+
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.protocols import Recorded, Store
+
+__all__ = ["BrokenLog", "Cursor", "Page", "ShardReader", "check_cursors", "heads_of", "read_pages"]
+
+
+class Cursor(NamedTuple):
+    """The position of the last record that a projection has consumed from one shard."""
+
+    position: int
+    digest: str = ""
+    """``position:hash`` of a consumed record. Release 7f5fd7a moves cursors without it, so it may be missing or old."""
+
+    @classmethod
+    def at(cls, record: Recorded) -> Cursor:
+        head = f"{record.stream}\0{record.sequence}\0{record.time_us}\0{record.type}\0".encode()
+        digest = blake2b(head + record.metadata + record.payload, digest_size=8).hexdigest()
+        return cls(record.position, f"{record.position}:{digest}")
+
+    @property
+    def digested(self) -> int:
+        """The position of the record that ``digest`` describes, or 0."""
+        return int(self.digest.partition(":")[0] or 0)
+
+
+class Page(NamedTuple):
+    """The records of one shard that follow a cursor."""
+
+    shard: int
+    after: Cursor
+    last: Cursor
+    records: list[Recorded]
+
+
+class BrokenLog(Exception):
+    """A shard's log does not continue from a cursor. ``reason`` is ``diverged`` or ``gap``."""
+
+    def __init__(self, reason: str, shard: int, cursor: Cursor, text: str) -> None:
+        super().__init__(text)
+        self.reason, self.shard, self.cursor = reason, shard, cursor
+
+
+async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[int, int]:
+    """Returns the newest position of each shard that has records."""
+    return {each.shard: each.head for each in await store.status(shards) if each.head}
+
+
+async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+    """Reads the shards of ``until`` from their cursors up to these positions. Raises ``BrokenLog``."""
+    try:
+        return await _read_pages(store, cursors, until)
+    except BrokenLog as broken:
+        # A fail-over between reading the heads and reading the log looks like a gap.
+        if (await heads_of(store, [broken.shard])).get(broken.shard, 0) < until[broken.shard]:
+            raise JournalUnavailable(f"shard {broken.shard} became shorter while it was read") from broken
+    return await _read_pages(store, cursors, until)
+
+
+async def _read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
+    ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
+    read = await store.read_logs(ranges) if ranges else []
+    found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
+    pages: list[Page] = []
+    for shard, (start, end) in ranges.items():
+        cursor, records = cursors[shard], found.get(shard, [])
+        if store.capabilities.gapless_positions and len(records) != end - start:
+            raise BrokenLog("gap", shard, cursor, _first_gap(shard, records, start, end))
+        before = records.pop(0) if records and records[0].position == cursor.position else None
+        if 0 < cursor.position == cursor.digested and (before is None or Cursor.at(before) != cursor):
+            text = f"record {cursor.position} of shard {shard} is not the one that it consumed"
+            raise BrokenLog("diverged", shard, cursor, f"{text}, so the journal was restored or has lost commits")
+        if records:
+            pages.append(Page(shard, cursor, Cursor.at(records[-1]), records))
+    return pages
+
+
+def _first_gap(shard: int, records: Sequence[Recorded], start: int, end: int) -> str:
+    missing, following = start + 1, end + 1
+    for record in records:
+        if record.position != missing:
+            following = record.position
+            break
+        missing += 1
+    which = f"record {missing} is" if following == missing + 1 else f"records {missing} to {following - 1} are"
+    return f"the log of shard {shard} has a gap: {which} missing"
+
+
+async def check_cursors(store: Store, cursors: Mapping[int, Cursor]) -> dict[int, Cursor]:
+    """Compares the digests with the journal, and returns current ones for the cursors that lack them.
+
+    Raises ``BrokenLog``.
+    """
+    digested = {shard: Cursor(each.digested, each.digest) for shard, each in cursors.items() if each.digest}
+    await read_pages(store, digested, {shard: each.position for shard, each in digested.items()})
+    old = {
+        shard: (each.position - 1, each.position) for shard, each in cursors.items() if each.digested < each.position
+    }
+    return {record.shard: Cursor.at(record) for record in await store.read_logs(old)} if old else {}
+
+
+class ShardReader:
+    """Reads batches from as few shards as possible, in no order between shards."""
+
+    def __init__(self, store: Store, records_max: int) -> None:
+        self._store = store
+        self._records_max = records_max
+        self._first = 0
+        """The shard that the next batch begins with, so that none starves."""
+        self._ahead: asyncio.Task[list[Page]] | None = None
+
+    @property
+    def has_more(self) -> bool:
+        """True if the last batch was full. The next one is then read while that one is stored."""
+        return self._ahead is not None
+
+    async def next(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        """Returns the next batch after these cursors. Raises ``BrokenLog``."""
+        ahead, self._ahead = self._ahead, None
+        pages = [] if ahead is None else await ahead
+        # Another process may have consumed some of it meanwhile.
+        pages = [page for page in pages if cursors.get(page.shard) == page.after]
+        pages = pages or await self._read(shards, cursors)
+        if sum(page.last.position - page.after.position for page in pages) == self._records_max:
+            after = {**cursors, **{page.shard: page.last for page in pages}}
+            self._ahead = asyncio.create_task(self._read_ahead(shards, after))
+        return pages
+
+    def close(self) -> None:
+        if self._ahead is not None:
+            self._ahead.cancel()
+
+    async def _read_ahead(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        try:
+            return await self._read(shards, cursors)
+        except Exception:  # noqa: BLE001 - `next` reads again, and raises the error if it persists
+            return []
+
+    async def _read(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
+        left, until = self._records_max, dict[int, int]()
+        behind = [each for each in await self._store.status(shards) if each.head > cursors[each.shard].position]
+        for status in sorted(behind, key=lambda each: (each.shard < self._first, each.shard)):
+            if left <= 0:
+                break
+            after = cursors[status.shard].position
+            until[status.shard] = min(status.head, after + left)
+            left -= until[status.shard] - after
+            self._first = status.shard + 1
+        return await read_pages(self._store, cursors, until)

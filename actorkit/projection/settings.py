@@ -1,0 +1,29 @@
+"""Settings of projections."""
+
+from __future__ import annotations
+
+import msgspec
+
+__all__ = ["ProjectionSettings"]
+
+
+class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of ``Projections``."""
+
+    events_max: int = 2_000
+    """Events in one transaction. More means fewer transactions, and rows that are locked for longer."""
+
+    poll_s: float = 0.02
+    """The interval between checks for new events."""
+
+    letters_max: int = 1_000
+    """The number of dead letters at which a projection stops taking new events, until there are fewer."""
+
+    again_s: float = 60.0
+    """The wait before a dead letter is retried."""
+
+    tell_at_once: int = 16
+    """The number of entities whose events an ``AtLeastOnce`` delivers at the same time."""
+
+    tell_timeout_s: float = 30.0
+    """The time limit for delivering one event."""
