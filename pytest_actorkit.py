@@ -22,6 +22,7 @@ import pytest
 if TYPE_CHECKING:
     from actorkit import Event, PersistentActor
     from actorkit.testing import ActorSystems, SimulatedClusters
+    from actorkit.testing.tables import TableRows
 
 # So that a journal that does not keep the contract is told what was instead; pytest does it for tests only.
 pytest.register_assert_rewrite("actorkit.testing.contract")
@@ -97,6 +98,14 @@ def simulated_cluster(request: pytest.FixtureRequest, sim_seed: int) -> Simulate
     clusters = SimulatedClusters(sim_seed)
     _only_world(request, clusters)
     return clusters
+
+
+@pytest.fixture
+def table_rows() -> TableRows:
+    """Computes the rows of a ``Table`` without a database: ``table_rows.given(Occupancy, Reserved(3))``."""
+    from actorkit.testing.tables import TableRows
+
+    return TableRows()
 
 
 def _only_world(request: pytest.FixtureRequest, runner: ActorSystems | SimulatedClusters) -> None:

@@ -300,10 +300,19 @@ def drop(name: str, version: int, force: bool, database: str) -> None:
     help="Seconds that the table is given to catch up.",
 )
 @click.option("--metrics", metavar="HOST:PORT", help="Shows Prometheus there what was found, with --every.")
+@click.option("--lag-max", type=float, help="For a topic: the seconds that an event may have taken to get there.")
 @_database
 @journal_option
-def verify(table: str, every: float | None, delay: float, metrics: str | None, database: str, journal: str) -> None:
-    """Makes all rows of a table anew from the journal, and compares.
+def verify(
+    table: str,
+    lag_max: float | None,
+    every: float | None,
+    delay: float,
+    metrics: str | None,
+    database: str,
+    journal: str,
+) -> None:
+    """Compares a table or a Kafka topic with the journal.
 
     Exits with status 1 if rows differ or dead letters remain. Nodes may run meanwhile.
     """
@@ -313,6 +322,10 @@ def verify(table: str, every: float | None, delay: float, metrics: str | None, d
         from actorkit.projection.verifying import verify_table
 
         declared = _declared(table)
+        if hasattr(declared, "make_output"):
+            if every is not None or metrics is not None:
+                raise click.UsageError("--every and --metrics apply to tables only")
+            return await _verify_topic(store, engine, declared, lag_max)
         if not isinstance(declared, type) or not issubclass(declared, Table):
             raise click.UsageError(f"{table} is no Table: what follows from methods with SQL cannot be made anew aside")
         if metrics is not None:
@@ -330,10 +343,28 @@ def verify(table: str, every: float | None, delay: float, metrics: str | None, d
             for line in wrong[:100]:
                 click.echo(printable(line), err=True)
             if every is None:
-                return
+                return None
             await asyncio.sleep(every)
 
     _with_both(database, journal, compare)
+
+
+async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float | None) -> None:
+    from actorkit.projection.reading import heads_of
+    from actorkit.projection.verifying_topics import verify_topic
+    from actorkit.projection.watching import wait_for
+
+    heads, faults = await heads_of(store), list[str]()
+    try:
+        await wait_for(store, engine, sink.projection_name, 1, lambda *_: None)
+    except ActorkitError as error:
+        faults.append(str(error))
+    report = await verify_topic(store, sink, heads)
+    click.echo(f"{report.events} events compared, the longest delay was {report.delay_max_s:.2f} s")
+    if lag_max_s is not None and report.delay_max_s > lag_max_s:
+        faults.append(f"the delay exceeds {lag_max_s:g} s")
+    if faults or report.faults:
+        raise click.ClickException("\n".join(map(printable, faults + report.faults)))
 
 
 # ------------------------------------------------------------------------------------------------------- dead letters

@@ -9,7 +9,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol, runtime_checkable
 
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError
@@ -68,12 +68,21 @@ class Output(ABC):
         """
 
 
+@runtime_checkable
+class _HasOutput(Protocol):
+    """A sink that brings its own output, as the one for Kafka does."""
+
+    def make_output(self, settings: ProjectionSettings) -> Output: ...
+
+
 def output_of(declared: type[Table] | Projection | AtLeastOnce, dialect: str, settings: ProjectionSettings) -> Output:
     """Raises ``ConfigurationError`` for anything that is not a projection."""
     if isinstance(declared, type) and issubclass(declared, Table):
         return Rows(declared, dialect)
     if isinstance(declared, Projection):
         return _Statements(declared, dialect)
+    if isinstance(declared, _HasOutput):
+        return declared.make_output(settings)
     if isinstance(declared, AtLeastOnce):
         return _Recipient(declared, settings.tell_at_once, settings.tell_timeout_s)
     raise ConfigurationError(

@@ -114,12 +114,13 @@ class AtLeastOnce:
         name: str | None = None,
         entities: Sequence[type[Any]] = (),
         everything: bool = False,
+        abstract: bool = False,
         **options: Any,
     ) -> None:
         super().__init_subclass__(**options)
         cls.projection_name = cls.__name__.lower() if name is None else name
         cls.entities = entities
-        cls.handlers = handlers_of(cls, waits=True, gets_database=False)
+        cls.handlers = {} if abstract else handlers_of(cls, waits=True, gets_database=False)
         cls.everything = everything
 
 

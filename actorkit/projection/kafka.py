@@ -1,0 +1,142 @@
+"""Publishes events to a Kafka topic as CloudEvents, in binary content mode. Needs ``actorkit[kafka]``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, ClassVar, Final, NamedTuple
+
+import aiokafka
+import msgspec
+from aiokafka.errors import KafkaError, MessageSizeTooLargeError
+
+from actorkit.errors import DeclarationError
+from actorkit.journal.protocols import Recorded
+from actorkit.persistence.events import Event
+from actorkit.projection.events import EventHandler, FailedEvent, Sources, cause_of, handlers_of
+from actorkit.projection.outputs import Output, by_stream
+from actorkit.projection.projection import AtLeastOnce
+from actorkit.projection.settings import ProjectionSettings
+
+__all__ = ["CloudEvent", "KafkaSink"]
+
+_STOP_MAX_S: Final = 5.0
+
+
+class CloudEvent(NamedTuple):
+    """The translation of an event: its public type, and data that is encoded as JSON."""
+
+    type: str
+    data: Any
+
+
+class Message(NamedTuple):
+    key: bytes
+    value: bytes
+    headers: list[tuple[str, bytes]]
+
+
+class KafkaSink(AtLeastOnce, abstract=True):
+    """Publishes all past and future events that it chooses, at least once, keyed by entity and in order per entity.
+
+    ``events=[...]`` are published as they are. A plain method marked with ``@on`` returns a ``CloudEvent`` or ``None``.
+    """
+
+    topic: ClassVar[str]
+
+    def __init_subclass__(cls, *, topic: str = "", events: Sequence[type[Event]] = (), **options: Any) -> None:
+        super().__init_subclass__(abstract=True, everything=True, **options)
+        if not topic:
+            raise DeclarationError(
+                f"{cls.__qualname__} needs a topic, as in class {cls.__name__}(KafkaSink, topic=...)"
+            )
+        cls.topic = topic
+        translates = not events or any(hasattr(getattr(cls, name), "on_events") for name in dir(cls))
+        cls.handlers = dict.fromkeys(events, EventHandler(_unchanged, False, None))
+        cls.handlers |= handlers_of(cls, waits=False, gets_database=False) if translates else {}
+
+    def __init__(self, bootstrap_servers: str | list[str], **connection: Any) -> None:
+        """``connection`` has options that aiokafka's producer and consumer share, such as those for TLS and SASL."""
+        self.connection = {"bootstrap_servers": bootstrap_servers, **connection}
+
+    def make_output(self, settings: ProjectionSettings) -> Topic:
+        return Topic(self, settings.tell_timeout_s)
+
+
+def _unchanged(sink: KafkaSink, event: Event) -> CloudEvent:
+    return CloudEvent(event.event_name, event)
+
+
+class Topic(Output):
+    """Has at most one message of each entity in flight, so that no retry or rejection can change their order."""
+
+    def __init__(self, sink: KafkaSink, timeout_s: float) -> None:
+        super().__init__(sink.projection_name, 1, Sources(type(sink), sink.handlers, sink.entities), {})
+        self.telling = self._sink = sink
+        self.source = f"/actorkit/{sink.projection_name}".encode()
+        self._timeout_s = timeout_s
+        self._producer: Any = None
+        self._lock = asyncio.Lock()
+
+    def message(self, record: Recorded) -> Message | None:
+        """Translates an event that is wanted. Raises whatever its handler raises."""
+        found = self.sources.read(record)
+        event = None if found is None else found[0](self._sink, *found[1])
+        if event is None:
+            return None
+        if not isinstance(event, CloudEvent):
+            raise TypeError(
+                f"{self.name} returned {type(event).__name__} for {record.type}: return a CloudEvent or None"
+            )
+        cause = cause_of(record)
+        headers = {
+            "ce_specversion": "1.0",
+            "ce_id": cause.id,
+            "ce_source": self.source.decode(),
+            "ce_type": event.type,
+            "ce_subject": record.stream,
+            "ce_time": cause.time.isoformat(),
+            "ce_sequence": f"{record.sequence:020}",
+            "content-type": "application/json",
+        }
+        value = msgspec.json.encode(event.data)
+        return Message(record.stream.encode(), value, [(name, text.encode()) for name, text in headers.items()])
+
+    async def take(self, db: object, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
+        """Raises ``ConnectionError`` while Kafka is unavailable: the batch is then retried without dead letters."""
+        if not records:
+            return {}
+        async with self._lock:
+            try:
+                if self._producer is None:
+                    options = {"acks": "all", "request_timeout_ms": int(self._timeout_s * 1000)}
+                    self._producer = aiokafka.AIOKafkaProducer(**{**options, **self._sink.connection})
+                    await self._producer.start()
+                async with asyncio.TaskGroup() as group:
+                    tasks = [group.create_task(self._publish(some)) for some in by_stream(records).values()]
+            except* (KafkaError, TimeoutError) as errors:
+                await self.close()
+                raise ConnectionError(f"Kafka does not accept {self._sink.topic}: {errors.exceptions[0]!r}") from errors
+        return {failure.record.stream: failure for task in tasks if (failure := task.result()) is not None}
+
+    async def _publish(self, records: Sequence[Recorded]) -> FailedEvent | None:
+        for record in records:
+            try:
+                if (message := self.message(record)) is not None:
+                    async with asyncio.timeout(self._timeout_s):
+                        await self._producer.send_and_wait(self._sink.topic, **message._asdict())
+            except MessageSizeTooLargeError as error:
+                return FailedEvent(record, error)
+            except (KafkaError, TimeoutError):
+                raise
+            except Exception as error:  # noqa: BLE001 - whatever the handler raises
+                return FailedEvent(record, error)
+        return None
+
+    async def close(self) -> None:
+        producer, self._producer = self._producer, None
+        if producer is not None:
+            with suppress(KafkaError, TimeoutError):
+                await asyncio.wait_for(producer.stop(), _STOP_MAX_S)
+            await producer.client.close()

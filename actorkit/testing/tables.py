@@ -1,0 +1,48 @@
+"""Tests of a ``Table`` without a database: given these events, these rows. Needs ``actorkit[tables]``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar, cast
+
+from actorkit.journal.protocols import Recorded
+from actorkit.node import ActorSystem
+from actorkit.persistence.events import Event
+from actorkit.persistence.records import Metadata, encode_metadata
+from actorkit.projection.fold import fold
+from actorkit.projection.outputs import Rows
+from actorkit.projection.table import Table
+from actorkit.testing.given import START_US
+
+__all__ = ["TableRows"]
+
+T = TypeVar("T", bound=Table)
+
+
+class TableRows:
+    """The fixture ``table_rows``. An event that would become a dead letter raises its error."""
+
+    def given(self, table: type[T], *events: Event, id: str = "id", at: int = START_US) -> list[T]:
+        """Returns the rows of one entity after these events, which happened ``at`` microseconds since 1970 UTC."""
+        output, records = Rows(table, "postgresql"), list[Recorded]()
+        (entity,) = output.sources.types.values()
+        for n, event in enumerate(events, 1):
+            stored = event.event_name, event.event_version, entity.codec.encode(event)[0]
+            metadata = encode_metadata(Metadata(str(n), "given"))
+            records.append(Recorded(0, n, f"{entity.name}/{id}", n, *stored, at, 1, metadata, None, None))
+        return cast("list[T]", _rows(output, id, records))
+
+    async def of(self, system: ActorSystem, table: type[T], id: str) -> list[T]:
+        """Returns the rows of one entity from the journal of a running system, also on virtual time."""
+        output, records = Rows(table, "postgresql"), list[Recorded]()
+        (entity,) = output.sources.types
+        while page := await system.store.read_stream(f"{entity}/{id}", after=len(records), limit=1_000):
+            records += page
+        return cast("list[T]", _rows(output, id, records))
+
+
+def _rows(output: Rows, id: str, records: Sequence[Recorded]) -> list[Table]:
+    rows, _, failure = fold(output.columns, output.sources, id, [*filter(output.sources.wants, records)], None)
+    if failure is not None:
+        raise failure.error
+    return [output.columns.of_sql(row) for row in rows]
