@@ -74,7 +74,7 @@ class RunListing:
             raise ValueError("started_before has no time zone: pass an aware datetime, such as datetime.now(UTC)")
         self._store = store
         self._workflow = workflow
-        self._phases = [each for each in PHASES if each in wanted]
+        self._phases: list[str] = [each for each in PHASES if each in wanted]
         self._step = step
         self._until_us = None if started_before is None else (started_before - _EPOCH_UTC) // _MICROSECOND - 1
 
