@@ -28,6 +28,7 @@ def redact(url: str) -> str:
         return url[:end] + tail
     if at > colon:
         return f"{url[:colon]}:***" + (url[at:end] + tail if at < end else "")
-    hosts = re.split(r"[/?]", url[max(start, at + 1) : end])[0]
-    # Without an @, something other than a port after the colon may be the password of a URL that was cut off.
-    return url[:end] + tail if not scheme or _PORTS.fullmatch(hosts) else f"{url[:colon]}:***"
+    rest = url[max(start, at + 1) : end]
+    # If the URL ends with a colon and something other than a port, it may have been cut off within the password.
+    is_whole = not scheme or "/" in rest or _PORTS.fullmatch(rest.partition("?")[0])
+    return url[:end] + tail if is_whole else f"{url[:colon]}:***"

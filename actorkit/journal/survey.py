@@ -91,6 +91,11 @@ def _look_at(record: Recorded, found: Survey, streams: dict[str, _SurveyedStream
         stream = streams[record.stream] = _SurveyedStream()
         of_type.entities += 1
     of_type.content_bytes += len(record.payload)
+    if record.outcome:
+        try:
+            msgspec.msgpack.decode(record.outcome)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            yield f"its stored outcome cannot be read: {error}"
     if not record.sequence:
         return
     of_type.events += 1

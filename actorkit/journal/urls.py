@@ -59,4 +59,7 @@ def _postgres(url: str) -> Store:
             raise
         text = "a journal in PostgreSQL needs the package asyncpg: pip install 'actorkit[postgres]'"
         raise ConfigurationError(text) from error
-    return PostgresJournal(url)
+    try:
+        return PostgresJournal(url)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"the journal URL {redact(url)!r} is not usable: {error}") from None

@@ -20,6 +20,7 @@ import msgspec
 
 from actorkit.errors import CallError, IdempotencyKeyReused, JournalError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.persistence.calls import Call
+from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import DELIVERY, settlements_of
 from actorkit.persistence.records import decode_metadata, decode_outcome
 from actorkit.persistence.services import EntityServices
@@ -263,7 +264,11 @@ class Repetitions:
 
 def first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]:
     """Returns the reply or the error for a call that has come before, from the outcome that it had then."""
-    outcome = decode_outcome(stored)
+    try:
+        outcome = decode_outcome(stored)
+    except UNDECODABLE as error:
+        why = f"it was executed before, and its stored outcome is damaged ({error}): run `actorkit journal verify`"
+        return None, OutcomeUnknown(str(call.pid), why)
     if call.key is not None and not call.handler.signature.is_digest_of(outcome.digest, call.args):
         return None, IdempotencyKeyReused(
             f"the idempotency key {call.key!r} was used before on {call.pid}, for another call or other "

@@ -57,7 +57,8 @@ from actorkit.journal.sqlite.writer import SqliteWriter
 
 __all__ = ["SqliteJournal"]
 
-_SQLITE_OLDEST = (3, 35, 0)
+_SQLITE_OLDEST = (3, 37, 1)
+"""In earlier versions ``group_concat`` stops at a zero byte, so events could be stored but not read."""
 
 _SNAPSHOTS_AT_ONCE = 256
 
@@ -101,7 +102,7 @@ class SqliteJournal:
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens it as the protocol says; a file that is no journal, or a newer one, raises ``ConfigurationError``."""
         if sqlite3.sqlite_version_info < _SQLITE_OLDEST:
-            raise ConfigurationError(f"SQLite {sqlite3.sqlite_version} is too old: at least 3.35 is needed")
+            raise ConfigurationError(f"SQLite {sqlite3.sqlite_version} is too old: at least 3.37.1 is needed")
         if not self._file.parent.is_dir():
             raise JournalUnavailable(f"{self._file}: there is no directory {self._file.parent}; create it first")
         await self.upgrade()
