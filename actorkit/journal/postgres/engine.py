@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import sqlalchemy as sa
+from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from actorkit.errors import JournalUnavailable
@@ -70,8 +71,8 @@ def create_engine(
     host = address.hosts[0]
     shown = sa.URL.create("postgresql+asyncpg", host=host.name, port=host.port, database=address.database)
     engine = create_async_engine(shown, async_creator=borrow, poolclass=sa.NullPool)
-    sa.event.listen(engine.sync_engine, "before_execute", create_schema)
-    sa.event.listen(engine.sync_engine, "engine_disposed", disposed)
+    event.listen(engine.sync_engine, "before_execute", create_schema)
+    event.listen(engine.sync_engine, "engine_disposed", disposed)
     return engine
 
 
