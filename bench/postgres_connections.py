@@ -45,7 +45,7 @@ actorkit.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3])))
 def main(rounds: int = 7, each: int = 50, in_flight: int = 1000) -> None:
     here = Path(__file__).parent.parent
     with tempfile.TemporaryDirectory() as directory, running_server() as server:
-        released = unpack_release(RELEASE, Path(directory))
+        released: Path = unpack_release(RELEASE, Path(directory))  # type: ignore[no-untyped-call]
         with running_pgbouncer(server, "transaction") as pooled:
             sides = [(released, server.url), (here, server.url), (here, pooled)]
             rates: list[list[float]] = [[], [], []]

@@ -7,6 +7,7 @@ from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from urllib.parse import quote
 
+import asyncpg
 import pytest
 import sqlalchemy as sa
 
@@ -15,6 +16,7 @@ from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.engine import create_engine
 from actorkit.journal.protocols import Appended, Fenced
+from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres import asking, opened, until_waiting
 from tests.pgbouncer import running_pgbouncer
@@ -166,3 +168,51 @@ async def test_a_journal_shares_the_one_connection_that_it_can_get(postgres):
                 reading = asyncio.gather(*(journal.status() for _ in range(20)))
             assert await appending == [Appended(1)]
             assert [len(each) for each in await reading] == [4] * 20
+
+
+async def test_writes_are_refused_while_fsync_is_turned_off(postgres):
+    schema = postgres.new_schema()
+    async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
+        await take_shards(journal, [0], owner="me")
+        try:
+            await beside.execute("ALTER SYSTEM SET fsync = off")
+            await beside.execute("SELECT pg_reload_conf()")
+            while (await journal._rest.read("SELECT current_setting('fsync')"))[0][0] == "on":
+                await asyncio.sleep(0.01)
+            with pytest.raises(JournalUnavailable, match="fsync"):
+                await journal.append([some_append(0)])
+        finally:
+            await beside.execute("ALTER SYSTEM RESET fsync")
+            await beside.execute("SELECT pg_reload_conf()")
+
+
+async def test_a_row_that_is_not_valid_text_is_read_alone_and_a_huge_id_is_refused(postgres):
+    name = postgres.new_schema()
+    async with asking(postgres, name) as beside:
+        await beside.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'SQL_ASCII'")
+    url = postgres.url.replace("/postgres?", f"/{name}?")
+    async with journal_at(url, "actorkit") as journal:
+        beside = await asyncpg.connect(url)
+        post = "INSERT INTO actorkit.inbox(type, id, command) VALUES "
+        await beside.execute(post + r"('purse', E'M\xfcller', 'put'), ('purse', 'b', 'put')")
+        with pytest.raises(asyncpg.CheckViolationError):
+            await beside.execute(post + "('purse', repeat('x', 20000), 'put')")
+        await beside.close()
+        (bad,) = await journal.read_inbox(after=0, limit=500)
+        (good,) = await journal.read_inbox(after=bad.number, limit=500)
+    assert (bad.id, bool(bad.fault), good.id, good.fault) == (r"M\xfcller", True, "b", "")
+
+
+async def test_the_password_function_is_called_and_its_error_is_not_shown(postgres):
+    def password():
+        raise KeyError("Secret")
+
+    with pytest.raises(JournalUnavailable, match=r"the password function raised KeyError$"):
+        await PostgresJournal(postgres.url, password=password).open(4)
+
+
+async def test_a_slow_query_on_tables_outlasts_the_time_limit_for_answers(url):
+    engine = create_engine(url, settings=PostgresSettings(answer_timeout_s=2))
+    async with engine.begin() as db:
+        assert await db.scalar(sa.text("SELECT 7 FROM pg_sleep(3)")) == 7
+    await engine.dispose()
