@@ -42,6 +42,12 @@ actorkit.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3])))
 """
 
 
+def commands_per_second(tree: Path, url: str, each: int, in_flight: int) -> float:
+    """Measures the actorkit in ``tree``, in a new process."""
+    command = [sys.executable, "-c", _PROGRAM, url, str(each), str(in_flight)]
+    return float(subprocess.check_output(command, cwd=tree, env={**os.environ, "PYTHONPATH": str(tree)}))
+
+
 def main(rounds: int = 7, each: int = 50, in_flight: int = 1000) -> None:
     here = Path(__file__).parent.parent
     with tempfile.TemporaryDirectory() as directory, running_server() as server:
@@ -51,10 +57,7 @@ def main(rounds: int = 7, each: int = 50, in_flight: int = 1000) -> None:
             rates: list[list[float]] = [[], [], []]
             for _ in range(rounds):
                 for (tree, url), found in zip(sides, rates, strict=True):
-                    command = [sys.executable, "-c", _PROGRAM, f"{url}&schema={server.new_schema()}"]
-                    environment = {**os.environ, "PYTHONPATH": str(tree)}
-                    output = subprocess.check_output([*command, str(each), str(in_flight)], cwd=tree, env=environment)
-                    found.append(float(output))
+                    found.append(commands_per_second(tree, f"{url}&schema={server.new_schema()}", each, in_flight))
     before, direct, through = map(median, rates)
     print(f"{RELEASE}: {before:,.0f}/s")
     print(f"direct: {direct:,.0f}/s, {direct / before:.2f} of {RELEASE} (target {TARGET_DIRECT})")

@@ -112,6 +112,54 @@ async def test_nodes_that_start_together_wait_for_one_migration(old, monkeypatch
     assert (entered, schema_of(copy_of(old))) == ([True], 1)
 
 
+async def test_commits_that_a_killed_node_left_in_the_log_reach_the_journal_and_the_copy(old):
+    program = (
+        "import os, sqlite3, sys; db = sqlite3.connect(sys.argv[1], isolation_level=None);"
+        "db.execute(\"INSERT INTO stream(name) VALUES ('late/1')\"); os._exit(0)"
+    )
+    await asyncio.to_thread(subprocess.check_call, [sys.executable, "-c", program, old])
+    assert old.with_name(f"{old.name}-wal").stat().st_size > 0
+    await open_and_close(old)
+    for file in (old, copy_of(old)):
+        assert sql(file, "SELECT count(*) FROM stream WHERE name = 'late/1'") == [(1,)]
+
+
+@pytest.mark.parametrize("name", ["with space.db", "50%?#.db", "Zoë[1]*.db"])
+async def test_a_journal_is_migrated_under_any_name_and_through_a_link(old, name):
+    link = old.with_name(f"link {name}")
+    link.symlink_to(old.rename(old.with_name(name)))
+    await open_and_close(link)
+    assert (link.is_symlink(), schema_of(link), schema_of(copy_of(link))) == (True, migrations.newest_schema(), 1)
+
+
+MIGRATE_TOGETHER = """
+import asyncio, multiprocessing, sys
+from actorkit.journal.sqlite import SqliteJournal
+
+async def open_and_close():
+    journal = SqliteJournal(sys.argv[1])
+    await journal.open(None)
+    await journal.close()
+
+def node():
+    together.wait()
+    asyncio.run(open_and_close())
+
+context = multiprocessing.get_context("fork")
+together = context.Barrier(6)
+nodes = [context.Process(target=node) for _ in range(6)]
+[node.start() for node in nodes]
+[node.join() for node in nodes]
+sys.exit(any(node.exitcode for node in nodes))
+"""
+
+
+@pytest.mark.slow
+def test_six_processes_open_an_old_journal_at_once(old):
+    output = subprocess.check_output([sys.executable, "-c", MIGRATE_TOGETHER, old], cwd=PROJECT, text=True)
+    assert (output.count("journal.migrated"), schema_of(copy_of(old))) == (1, 1)
+
+
 async def test_a_journal_that_an_old_node_has_open_is_left_alone(old):
     before = dump(old)
     with closing(sqlite3.connect(old)) as idle_node:
