@@ -114,7 +114,7 @@ class Columns:
         members = list(_members(declared))
         is_optional = any(base in (type(None), Any) for base, _ in members)
         members = [member for member in members if member[0] is not type(None)]
-        base = members[0][0] if members and all(each == members[0][0] for each, _ in members) else None
+        base: Any = members[0][0] if members and all(each == members[0][0] for each, _ in members) else None
         type_ = _type_of(base)
         if type_ is not None and not _was_plain(declared):
             stored = type(next(iter(base)).value) if isinstance(type_, _EnumByValue) else base
