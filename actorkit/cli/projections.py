@@ -356,7 +356,7 @@ async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float |
 
     heads, faults = await heads_of(store), list[str]()
     try:
-        await wait_for(store, engine, sink.projection_name, 1, lambda *_: None)
+        await wait_for(store, engine, sink.projection_name, 1, lambda what, done, total: None)
     except ActorkitError as error:
         faults.append(str(error))
     report = await verify_topic(store, sink, heads)

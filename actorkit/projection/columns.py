@@ -117,8 +117,10 @@ class Columns:
         base: Any = members[0][0] if members and all(each == members[0][0] for each, _ in members) else None
         type_ = _type_of(base)
         if type_ is not None and not _was_plain(declared):
-            stored = type(next(iter(base)).value) if isinstance(type_, _EnumByValue) else base
-            self.convertible[name] = stored.__name__
+            is_text_enum = isinstance(type_, _EnumByValue) and all(isinstance(each.value, str) for each in type_.enum)
+            self.convertible[name] = (
+                "str" if is_text_enum else "int" if isinstance(type_, _EnumByValue) else base.__name__
+            )
         if type_ is None or name in self._as_json:
             self._json[name] = declared
             if base in (str, int):

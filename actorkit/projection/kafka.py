@@ -58,7 +58,7 @@ class KafkaSink(AtLeastOnce, abstract=True):
 
     def __init__(self, bootstrap_servers: str | list[str], **connection: Any) -> None:
         """``connection`` has options that aiokafka's producer and consumer share, such as those for TLS and SASL."""
-        self.connection = {"bootstrap_servers": bootstrap_servers, **connection}
+        self.connection: dict[str, Any] = {"bootstrap_servers": bootstrap_servers, **connection}
 
     def make_output(self, settings: ProjectionSettings) -> Topic:
         return Topic(self, settings.tell_timeout_s)
@@ -110,7 +110,7 @@ class Topic(Output):
         async with self._lock:
             try:
                 if self._producer is None:
-                    options = {"acks": "all", "request_timeout_ms": int(self._timeout_s * 1000)}
+                    options: dict[str, Any] = {"acks": "all", "request_timeout_ms": int(self._timeout_s * 1000)}
                     self._producer = aiokafka.AIOKafkaProducer(**{**options, **self._sink.connection})
                     await self._producer.start()
                 async with asyncio.TaskGroup() as group:

@@ -114,7 +114,12 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
     _check_free(db, output, [*(name for table in tables for name in _index_names(db, table)), *_names(indexes)])
     if row is None:
         followed = str(Followed(journal, excludes_old=output.excludes_old))
-        state = {"name": output.name, "version": output.version, "tables": [*output.tables], "json_columns": {}}
+        state: dict[str, Any] = {
+            "name": output.name,
+            "version": output.version,
+            "tables": [*output.tables],
+            "json_columns": {},
+        }
         state |= {"events": sorted(output.sources.names), "journal": followed, "state": "filling", "shown": False}
         return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False)
     added = [name for name in output.tables if name not in row.tables]
@@ -162,7 +167,7 @@ def _objects(db: sa.Connection, names: Collection[str]) -> dict[str, tuple[str, 
     """Returns the kind of each existing object, and an index's table, by folded name."""
     dialect = db.dialect.name
     query = sa.text(_OBJECTS[dialect]).bindparams(sa.bindparam("names", expanding=True, type_=sa.Text))
-    rows = db.execute(query, {"names": [folded(dialect, name) for name in names]}).all() if names else []
+    rows: Sequence[Any] = db.execute(query, {"names": [folded(dialect, name) for name in names]}).all() if names else []
     return {folded(dialect, name): (kind, table) for name, kind, table in rows}
 
 

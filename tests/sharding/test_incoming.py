@@ -15,6 +15,7 @@ from actorkit.errors import MessageTooLarge, OutcomeUnknown, Overloaded
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.stamps import Stamps
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from tests.persistence.actors import Account
@@ -30,6 +31,8 @@ class _Region:
     """Takes calls, and lets the test end them."""
 
     is_stopping = False
+
+    stamps = Stamps()
 
     def __init__(self, *, admitting: bool) -> None:
         self.entered: list[Call[Any]] = []
