@@ -160,7 +160,7 @@ class _Run:
                 (job, self.signals), self._successor = self._successor, None
                 self._execution = _Execution(self, job)
             elif phase == "again":
-                self._execution = _Execution(self, result, cancelled=self._execution.cancel_is_pending)
+                self._execution = _Execution(self, result)
             else:
                 self.ending = phase, result
                 return
@@ -212,11 +212,11 @@ class _Compensation:
 class _Execution:
     """One execution of the workflow function, and the host of its interpreter."""
 
-    def __init__(self, run, job, *, cancelled=False):
+    def __init__(self, run, job):
         self.run = run
         self.tasks = []
         self.waits = []
-        self.cancel_is_pending = cancelled
+        self._cancelled_late = False
         self._model = run.model
         self._job = job
         self._main = None
@@ -228,14 +228,12 @@ class _Execution:
     def cancel(self):
         if self._committed:
             return False
-        if self._main is None or not self._main.cancel():
-            self.cancel_is_pending = True
+        if not self._main.cancel():
+            self._cancelled_late = True
         return True
 
     async def execute(self):
         """Returns the phase, and the result or the next job."""
-        if self.cancel_is_pending:
-            return "refused", None
         _current.set(self)
         self._main = asyncio.create_task(Interpreter(self, self._job).run())
         await asyncio.wait([self._main])
@@ -252,6 +250,9 @@ class _Execution:
         if self._abandoned_children:
             await asyncio.wait(self._abandoned_children)
         complete = await self._compensate(everything=phase == "refused")
+        if phase == "again" and self._cancelled_late:
+            # The function had already ended, so the cancellation prevents the next round.
+            phase, result = "refused", None
         return "stuck" if phase == "refused" and not complete else phase, result
 
     async def _compensate(self, *, everything):
