@@ -201,6 +201,10 @@ class Servers:
                 session.raw.terminate()
             if isinstance(error, ConfigurationError):
                 raise
+            if "not allowed in statement pooling mode" in str(error):
+                raise ConfigurationError(
+                    f"{self.place} is a pooler that allows no transactions: set its pool_mode to transaction or session"
+                ) from error
             if isinstance(error, MISTAKES):
                 raise ConfigurationError(f"{self.place} refuses the connection: {error}") from error
             if isinstance(error, ValueError | OverflowError):

@@ -231,7 +231,10 @@ async def open_session(address: Address, host: Host, source: PasswordSource | No
     except (asyncpg.PostgresError, FileNotFoundError) as error:
         rejected = asyncpg.UndefinedObjectError | asyncpg.DataError | asyncpg.CantChangeRuntimeParamError
         if isinstance(error, rejected) or "unsupported startup parameter" in str(error):
-            raise ConfigurationError(f"{address.place} rejects a parameter of the URL: {error}") from error
+            raise ConfigurationError(
+                f"{address.place} rejects a parameter of the URL: {error}. Correct or remove it; use ?schema=name for "
+                "a schema, and ALTER ROLE for a setting that a pooler does not pass on"
+            ) from error
         if isinstance(error, FileNotFoundError) and host.name and not host.name.startswith("/"):
             raise ConfigurationError(
                 f"{address.place}: a file named by sslrootcert, sslcert, sslkey or sslcrl does not exist"
