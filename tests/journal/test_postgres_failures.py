@@ -116,8 +116,9 @@ async def promote_behind(pair):
     assert await sql(pair.standby, "SELECT pg_promote()")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("wal_functions", [True, False])
+@pytest.mark.parametrize(
+    "wal_functions", [pytest.param(True, marks=pytest.mark.long), pytest.param(False, marks=pytest.mark.slow)]
+)
 async def test_the_promotion_of_a_lagging_standby_behind_pgbouncer_is_noticed(wal_functions):
     with running_pair() as pair, switchable_pgbouncer(pair.primary) as (url, switch):
         if not wal_functions:
@@ -238,7 +239,7 @@ async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_7f5fd7a(postgres
         assert await system.get(Purse, "a").put(1) == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_new_node_refuses_two_promoted_standbys_in_either_order():
     with running_server() as primary, tempfile.TemporaryDirectory() as a, tempfile.TemporaryDirectory() as b:
         async with journal_at(primary.url, "actorkit"):

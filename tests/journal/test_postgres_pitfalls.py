@@ -7,14 +7,18 @@ import asyncpg
 import pytest
 import sqlalchemy as sa
 
+from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.address import Host, parse_address
 from actorkit.journal.postgres.engine import create_engine
 from actorkit.journal.protocols import Appended
+from actorkit.projection import Projections
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres_deployments import journal_at
+from tests.journal.test_postgres_failures import Totals
 from tests.pgbouncer import running_pgbouncer
+from tests.test_node_of_a_cluster import Purse
 
 
 @pytest.fixture
@@ -86,3 +90,27 @@ async def test_concurrent_queries_on_tables_get_their_own_answers(pooled, option
             await engine.dispose()
 
     await asyncio.gather(*map(ask, range(6)))
+
+
+@pytest.mark.slow
+async def test_autocommit_behind_a_pooler_does_not_fall_back_to_another_schema(pooled):
+    engine = create_engine(f"{pooled}&schema=shop")
+    try:
+        async with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as db:
+            with pytest.raises(ConfigurationError, match="AUTOCOMMIT"):
+                await db.scalar(sa.text("SHOW search_path"))
+        async with engine.connect() as db:
+            assert await db.scalar(sa.text("SHOW search_path")) == '"shop"'
+    finally:
+        await engine.dispose()
+
+
+@pytest.mark.slow
+async def test_tables_are_projected_into_a_schema_behind_a_pooler(postgres, pooled):
+    schema = postgres.new_schema()
+    url = f"{pooled}&schema={schema}"
+    async with ActorSystem(url, shards=4, entities=[Purse]) as system, Projections(system, url, [Totals]) as tables:
+        await system.get(Purse, "a").put(7)
+        await tables.caught_up(Totals)
+        async with tables.engine.connect() as db:
+            assert await db.scalar(sa.text(f"SELECT total FROM {schema}.totals")) == 7

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.postgres.address import parse_address
 from actorkit.journal.postgres.driver import FAILURES, asyncpg, identifier
@@ -130,6 +130,13 @@ class _Loan(_Watched):
         self._returned = False
 
     async def prepare(self, query: str, *, name: str | None = None, **options: Any) -> _Statement:
+        address = self._pool.servers.address
+        if self._session.pooled and address.schema and not self._inner.is_in_transaction():
+            # The statement would silently use the tables of the role's default schema.
+            raise ConfigurationError(
+                f"{address.place}: behind a pooler, ?schema= applies only inside a transaction: do not use AUTOCOMMIT, "
+                "or connect to the server directly"
+            )
         return _Statement(self, await self.watch(self._inner.prepare(query, name="", **options)))
 
     def transaction(self, **options: Any) -> _Transaction:
