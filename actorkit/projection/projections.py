@@ -13,6 +13,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from actorkit._util.bare_loop import BareLoop
 from actorkit.errors import ConfigurationError
+from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.standby import StandbyStore
 from actorkit.journal.urls import journal_from_url
@@ -62,10 +63,14 @@ class Projections:
         projections: Sequence[type[Table] | Projection | AtLeastOnce],
         *,
         settings: ProjectionSettings = ProjectionSettings(),  # noqa: B008 - frozen
+        password: PasswordSource | None = None,
     ) -> None:
-        """``url`` is as a journal's. Raises ``ConfigurationError`` for another database, ``DeclarationError`` for
-        events that no entity has."""
-        self.engine = engine_of(url)
+        """``url`` names the database of the tables, in the form of a journal's URL. On PostgreSQL, ``password`` is
+        called for each new connection to it.
+
+        Raises ``ConfigurationError`` for another database, and ``DeclarationError`` for events that no entity has.
+        """
+        self.engine = engine_of(url, password=password)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
         source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
         if isinstance(source.store, StandbyStore) and source.store.read_only:

@@ -17,6 +17,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.engine import create_engine
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
+from actorkit.projection import Projections
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres import asking, opened, until_waiting
 from tests.pgbouncer import running_pgbouncer
@@ -209,6 +210,15 @@ async def test_the_password_function_is_called_and_its_error_is_not_shown(postgr
 
     with pytest.raises(JournalUnavailable, match=r"the password function raised KeyError$"):
         await PostgresJournal(postgres.url, password=password).open(4)
+
+
+async def test_tables_ask_the_password_function_for_each_connection(postgres):
+    asked = []
+    tables = Projections("memory://", postgres.url, [], password=lambda: asked.append(True) or "token")
+    for connections in (1, 2):
+        async with tables.engine.connect() as db:
+            assert (await db.scalar(sa.text("SELECT 7")), len(asked)) == (7, connections)
+        await tables.engine.dispose()
 
 
 async def test_a_slow_query_on_tables_outlasts_the_time_limit_for_answers(url):
