@@ -143,7 +143,7 @@ def test_every_link_to_a_file_leads_somewhere(page: str) -> None:
 
 def test_every_test_that_the_guarantees_name_exists() -> None:
     named = set(re.findall(r"`(test_\w+)`", (PROJECT / "docs" / "guarantees.md").read_text()))
-    sources = [*(PROJECT / "tests").rglob("test_*.py"), *(PROJECT / "actorkit" / "testing").glob("*.py")]
+    sources = [*(PROJECT / "tests").rglob("test_*.py"), *(PROJECT / "actorkit" / "testing").rglob("*.py")]
     existing = {name for path in sources for name in re.findall(r"def (test_\w+)\(", path.read_text())}
     assert named
     assert named <= existing

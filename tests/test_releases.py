@@ -226,7 +226,10 @@ class LaterDesk(PersistentActor[Greetings, Greeted], name="desk"):
 async def test_a_message_that_means_more_than_a_release_knows_waits_for_the_next_one(
     actor_system: ActorSystems,
 ) -> None:
-    later = await actor_system(LaterDesk)
+    # The release to roll back to has run before. At its first start it would be refused with PendingCallMismatch.
+    first = await actor_system(Desk)
+    await first.stop()
+    later = await actor_system(LaterDesk, journal=first.store)
     await later.get(LaterDesk, "d").expect_guests()
     await later.stop()
     before = await actor_system(Desk, journal=later.store)

@@ -85,7 +85,7 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
     with_store(url, open_and_work)
 
 
-async def migrate_sqlite(store: KeptStore) -> None:
+async def migrate_sqlite(store: object) -> None:
     """Migrates an older SQLite journal with progress bars. Opening it would do the same without them."""
     if isinstance(store, SqliteJournal):
         with progress_shown() as progress:

@@ -87,7 +87,7 @@ def create_tables(db: sqlite3.Connection, shards: int) -> None:
     db.executemany("INSERT INTO meta VALUES (?, ?)", meta.items())
     db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
     db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
-    migrate(db, 5, lambda *_: None)
+    migrate(db, 5, lambda task, done, total: None)
 
 
 def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
