@@ -46,6 +46,9 @@ class _Exact(sa.types.TypeDecorator[Decimal]):
         return dialect.type_descriptor(sa.Numeric(asdecimal=False) if dialect.name == "sqlite" else exact)
 
     def process_result_value(self, value: Any, dialect: sa.Dialect) -> Decimal | None:
+        if isinstance(value, int) and abs(value) > 2**53 and float(value) == value:
+            # SQLite stores a whole float as an integer, which exposes the float's rounding error.
+            value = float(value)
         return None if value is None else Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
 
 

@@ -1,12 +1,15 @@
 """Columns mean what their types say, and rows can be tested without a database."""
 
 import asyncio
-from datetime import date
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum, Flag, IntEnum, StrEnum
 from typing import Annotated, Literal, NewType
+from uuid import UUID
 
 import pytest
 import sqlalchemy as sa
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from typing_extensions import TypeAliasType
 
@@ -17,6 +20,11 @@ from actorkit.projection.engine import engine_of
 from tests.projection.test_guards import table
 from tests.projection.test_troubles import Box, Put
 
+Color = Enum("Color", {"RED": "red", "BLUE": "blue"})
+Size = StrEnum("Size", ["small", "large"])
+Rank = IntEnum("Rank", {"NONE": 0, "HIGH": 2**40})
+Access = Flag("Access", ["READ", "WRITE"])
+ZONES = st.integers(-720, 840).map(lambda minutes: timezone(timedelta(minutes=minutes)))
 VALUES = st.one_of(
     st.text(st.characters(codec="utf-8", exclude_characters="\0")),
     st.integers(-(2**63), 2**63 - 1),
@@ -24,6 +32,10 @@ VALUES = st.one_of(
     st.booleans(),
     st.binary(),
     st.dates(),
+    st.datetimes(datetime(2, 1, 1), datetime(9998, 1, 1), timezones=ZONES),  # noqa: DTZ001 - bounds have no zone
+    st.builds(lambda digits, power: Decimal(digits).scaleb(power), st.integers(-(10**15), 10**15), st.integers(-20, 8)),
+    st.uuids(),
+    st.sampled_from([*Color, *Size, *Rank, Access(0), Access.READ | Access.WRITE]),
 )
 WRAPPERS = [
     lambda inner: NewType("New", inner),
@@ -42,6 +54,35 @@ def fields(draw):
     return declared, value
 
 
+def in_plain_sql(value, dialect):
+    """The value as a program without actorkit writes and reads it."""
+    if isinstance(value, Enum):
+        return value.value
+    if dialect == "sqlite":
+        match value:
+            case datetime():
+                return value.astimezone(UTC).replace(tzinfo=None).isoformat(" ", "microseconds")
+            case date():
+                return value.isoformat()
+            case Decimal():
+                return float(value)
+            case UUID():
+                return value.hex
+    return value
+
+
+def wrapped_in_every_way(*values):
+    plain = [(type(value), value) for value in values]
+    wrapped = [(wrap(type_), value) for type_, value in plain for wrap in WRAPPERS]
+    return plain + wrapped + [(NewType("New", type_) | None, None) for type_, _ in plain]
+
+
+@example(wrapped_in_every_way(Decimal("19.99"), Decimal(123456789012345000), UUID(int=10**30), date(1, 1, 1)))
+@example(
+    wrapped_in_every_way(
+        datetime(1969, 1, 1, tzinfo=timezone(timedelta(hours=5.75))), Color.RED, Size.small, Rank.NONE, Access(3)
+    )
+)
 @settings(max_examples=15, suppress_health_check=list(HealthCheck))
 @given(st.lists(fields(), min_size=1, max_size=8))
 def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
@@ -53,9 +94,12 @@ def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
                 await db.run_sync(columns.sql.drop, checkfirst=True)
                 await db.run_sync(columns.sql.create)
                 await db.execute(sa.insert(columns.sql), columns.to_sql(declared(id="a")))
-                for n, (_, value) in enumerate(fields):
-                    value = value.isoformat() if type(value) is date and url.startswith("sqlite") else value
-                    query = sa.text(f"SELECT c{n} FROM items_1 WHERE c{n} = :value")
+                row = columns.of_sql((await db.execute(sa.select(columns.sql))).mappings().one())
+                for n, (_, stored) in enumerate(fields):
+                    assert getattr(row, f"c{n}") == stored
+                    assert isinstance(getattr(row, f"c{n}"), type(stored))
+                    value = in_plain_sql(stored, engine.dialect.name)
+                    query = sa.text(f"SELECT c{n} FROM items_1 WHERE c{n} {'IS NULL' if value is None else '= :value'}")
                     assert (await db.execute(query, {"value": value})).all() == [(value,)]
         finally:
             await engine.dispose()
