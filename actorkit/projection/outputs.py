@@ -21,6 +21,7 @@ from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
 from actorkit.projection.kept import STATE, is_passing, upsert
+from actorkit.projection.names import quoted
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
@@ -112,12 +113,25 @@ def by_stream(records: Sequence[Recorded]) -> dict[str, list[Recorded]]:
     return grouped
 
 
-async def _failure_of(work: Callable[[], Awaitable[None]]) -> Exception | None:
-    """Runs ``work`` and returns its error, unless that is temporary."""
+async def _failure_of(
+    db: AsyncConnection, tables: Collection[sa.Table], work: Callable[[], Awaitable[object]]
+) -> Exception | None:
+    """Runs ``work``, which writes ``tables``, in a savepoint. Returns its error, unless that is temporary."""
     try:
-        await work()
+        async with db.begin_nested():
+            await work()
+            if db.dialect.name == "postgresql":
+                # Deferred constraints must fail here. At the commit, nothing tells which event broke them.
+                async with db.begin_nested() as probe:
+                    await db.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+                    await probe.rollback()
     except Exception as error:
-        if is_passing(error):
+        if isinstance(error, DBAPIError) and getattr(error.orig, "sqlstate", None) == _STATEMENT_TIMEOUT:
+            # An event whose statement always times out must not stall the other entities. A locked table, as during
+            # CREATE INDEX, is not the event's fault: then this raises a temporary error.
+            for table in tables:
+                await db.exec_driver_sql(f"LOCK TABLE {quoted(table.name)} IN ROW EXCLUSIVE MODE NOWAIT")
+        elif is_passing(error):
             raise
         return error
     return None
@@ -170,8 +184,10 @@ class Rows(Output):
         self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
     ) -> None:
         """If a row cannot be read or the database rejects one, halves the batch until the event is found."""
-        error = await _failure_of(lambda: self._take(db, by_id, failures)) if by_id else None
+        failed: dict[str, FailedEvent] = {}
+        error = await _failure_of(db, self.tables.values(), lambda: self._take(db, by_id, failed)) if by_id else None
         if error is None:
+            failures |= failed
             return
         items = list(by_id.items())
         if len(items) > 1:
@@ -196,21 +212,17 @@ class Rows(Output):
         }
         rows: list[dict[str, Any]] = []
         deleted: list[str] = []
-        failed: dict[str, FailedEvent] = {}
         for id, records in by_id.items():
             made, is_deleted, failure = fold(self.columns, self.sources, id, records, before.get(id))
             rows += made
             if is_deleted:
                 deleted.append(id)
             if failure is not None:
-                failed[failure.record.stream] = failure
-        if rows or deleted:
-            async with db.begin_nested():
-                if deleted:
-                    await db.execute(self._delete, {"ids": deleted})
-                if rows:
-                    await db.execute(self._upsert, rows)
-        failures |= failed
+                failures[failure.record.stream] = failure
+        if deleted:
+            await db.execute(self._delete, {"ids": deleted})
+        if rows:
+            await db.execute(self._upsert, rows)
 
 
 class _Statements(Output):
@@ -240,25 +252,13 @@ class _Statements(Output):
 
     async def _try(self, db: AsyncConnection, records: Sequence[Recorded]) -> Exception | None:
         """Handles all of these events or none, and returns the error."""
-        try:
-            return await _failure_of(lambda: self._handle(db, records))
-        except DBAPIError as error:
-            # A handler whose statement always times out must not stall the other entities.
-            if getattr(error.orig, "sqlstate", None) == _STATEMENT_TIMEOUT:
-                return error
-            raise
+        return await _failure_of(db, self.tables.values(), lambda: self._handle(db, records))
 
     async def _handle(self, db: AsyncConnection, records: Sequence[Recorded]) -> None:
-        async with db.begin_nested():
-            for record in records:
-                if (found := self.sources.read(record)) is not None:
-                    function, arguments = found
-                    await _called(function(self._projection, *arguments, db))
-            if db.dialect.name == "postgresql":
-                # Deferred constraints must fail here. At the commit, nothing tells which event broke them.
-                async with db.begin_nested() as probe:
-                    await db.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
-                    await probe.rollback()
+        for record in records:
+            if (found := self.sources.read(record)) is not None:
+                function, arguments = found
+                await _called(function(self._projection, *arguments, db))
 
 
 class _Recipient(Output):
