@@ -37,6 +37,7 @@ BENCHMARKS = (
     "recovery",
     "workflows",
     "sleeping_runs",
+    "waiting_runs",
     "tables",
     "rebuild",
     "http_reserve",
