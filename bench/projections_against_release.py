@@ -60,7 +60,9 @@ async def measure(what, directory, events):
 def main(release, events=1_000_000, rounds=3):
     def run(tree, what):
         command = [sys.executable, "-P", HERE, "--measure", what, f"{directory}/{tree == ours}", str(events)]
-        return json.loads(subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(tree)}))
+        return json.loads(
+            subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(tree)}).splitlines()[-1]
+        )
 
     ours = HERE.parent.parent
     with tempfile.TemporaryDirectory() as directory:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from datetime import UTC, datetime, timedelta
+from inspect import isclass
 from typing import Any
 
 import click
@@ -15,6 +16,7 @@ from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
+from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
@@ -107,11 +109,14 @@ def _class_of(type: str, forms: Any) -> EntityType | None:
     why = "its class is in a program that is run itself: move it to a module of its own"
     for module in modules_of(type, forms):
         try:
-            import_user_module(module)
+            members = vars(import_user_module(module)).values()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
             why = f"its class is in {module}, which cannot be imported from here: {error!r}"
             continue
-        if (declared := declared_types(()).get(type)) is not None:
+        # The module's own class comes first, since other imported modules may use the same type name.
+        found = (each.entity_type for each in members if isclass(each) and issubclass(each, PersistentActor))
+        own = (each for each in found if each is not None and (each.name, each.cls.__module__) == (type, module))
+        if (declared := next(own, None) or declared_types(()).get(type)) is not None:
             return declared
         why = f"{module} has no such class any more"
     click.echo(printable(f"without the state after each event, since {why}"), err=True)

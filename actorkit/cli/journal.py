@@ -105,8 +105,8 @@ def upgrade(url: str) -> None:
 def check(url: str) -> None:
     """Tells if this program can use the journal.
 
-    It ends with 1 where it cannot: where there is none, it has another version, or its role lacks a right;
-    or where the journal requires a standby and has none.
+    It exits with status 1 if the journal is missing or has another version, if the role lacks a right,
+    or if the journal requires a standby and has none.
     """
     store = store_of(url)
     if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:

@@ -11,6 +11,7 @@ from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.projection import Projections, Table, key, on
 from examples.wallet.domain import Deposited, Wallet
+from tests.processes import wallets  # noqa: F401 - another class named "wallet", which history must not mind
 from tests.replication.kit import cli
 from tests.replication.pair import sql
 

@@ -118,7 +118,7 @@ class Sending(PersistentActor[PoolState, Reserved | Released]):
 
 
 class Waiting(PersistentActor[PoolState, Reserved | Released]):
-    """Its definition raises at run time; type checkers know that nobody gets its reply."""
+    """An async command is deprecated. Its callers get the type that it returns."""
 
     @command
     async def reserve(self, units: int) -> str:
@@ -126,8 +126,9 @@ class Waiting(PersistentActor[PoolState, Reserved | Released]):
 
 
 async def an_async_command(system: ActorSystem) -> None:
-    reservation: str = await system.get(Waiting, "w").reserve(3)  # error
-    print(reservation)
+    reservation: str = await system.get(Waiting, "w").reserve(3)
+    number: int = await system.get(Waiting, "w").reserve(3)  # error
+    print(reservation, number)
 
 
 class Publishing(PersistentActor[PoolState, Reserved | Released]):
