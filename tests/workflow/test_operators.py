@@ -23,7 +23,7 @@ async def trip(run: Run, phase: str) -> None:
 
 @pytest.mark.parametrize("phase", ["running", "waiting", "held"])
 async def test_terminate_ends_a_run_without_its_code_and_lists_the_compensations(actor_system, phase):
-    system = await actor_system()
+    system = await actor_system(Purse)
     run = system.get(trip, "r")
     await run.start(phase)
     await asyncio.sleep(0.5)
@@ -109,10 +109,10 @@ def taking(cents):
 
 async def test_after_a_forced_rewind_a_command_acts_again_only_with_other_arguments(actor_system):
     broken, fixed = taking(0), taking(5)
-    system = await actor_system(broken.runs)
+    system = await actor_system(broken.runs, Purse)
     await system.get(broken, "r").start()
     await reaches(system.get(broken, "r"), "held")
-    system = await restarted(actor_system, system, fixed.runs)
+    system = await restarted(actor_system, system, fixed.runs, Purse)
     run = system.get(fixed, "r")
     await asyncio.sleep(5)
     with pytest.raises(Rejected, match="entity commands"):
