@@ -302,10 +302,14 @@ async def test_silently_dropped_connections_are_replaced(postgres):
         await take_shards(journal, [0], owner="me")
         assert await journal.append([some_append(0)]) == [Appended(1)]
         await asyncio.gather(*(journal.status() for _ in range(20)))
+        # A connection that is dropped while it still opens fails its caller with JournalUnavailable instead.
+        pool = journal._appends._pool
+        await until(lambda: not pool._opening)
         silence()
         with pytest.raises(AppendUncertain):
             await journal.append([some_append(1)])
         assert await journal.append([some_append(1)]) == [Appended(2)]
+        await until(lambda: not pool._opening)
         silence()
         assert len(await journal.read_stream("pool/a", after=0, limit=9)) == 2
 

@@ -16,7 +16,7 @@ from tests.replication.kit import cli
 from tests.replication.pair import sql
 
 
-class Deposits(Table):
+class Deposits(Table, entity=Wallet):
     wallet: str = key()
     cents: int = 0
 
