@@ -42,7 +42,7 @@ from actorkit.readmodel.view import View
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.run import Run
+from actorkit.workflow.run import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_key
 
 __version__ = "0.2.0"
@@ -79,8 +79,10 @@ __all__ = [
     "by_range",
     "by_window",
     "command",
+    "current_run",
     "downcasts",
     "field",
+    "in_workflow",
     "publish",
     "published",
     "query",

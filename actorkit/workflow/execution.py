@@ -155,6 +155,8 @@ class Execution(Follower):
         self.on_said: Callable[[bytes], None] = _nothing
         """Called with each."""
         self.is_closed = False
+        self.handle: object = None
+        """The ``Run`` that the function was given."""
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
@@ -229,7 +231,7 @@ class Execution(Follower):
         self.compensations.drop()
         for held in (self.open, self.waits, self.started, self._asked, self._abandoned):
             held.clear()
-        self._main = self._claim = self.last_step = self.defect = self.ending = None
+        self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
         """True if something else could have been told in place of the newest outcome."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
@@ -17,11 +17,12 @@ from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.meaning import canonical
-from actorkit.workflow.execution import Again, Execution
+from actorkit.workflow.closures import closure_call, result_encoding
+from actorkit.workflow.execution import Again, Execution, current_execution
 from actorkit.workflow.parts import encode_part
 from actorkit.workflow.work import Wait
 
-__all__ = ["Run", "digest_of"]
+__all__ = ["Run", "current_run", "digest_of", "in_workflow"]
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -65,6 +66,7 @@ class Run:
         self._execution = execution
         self._seed = seed
         self._random: Random | None = None
+        execution.handle = self
 
     @property
     def now(self) -> datetime:
@@ -107,6 +109,32 @@ class Run:
         """
         return self._execution.do(call, undo)
 
+    async def step(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[T]],
+        *,
+        returns: object = Any,
+        about: object = None,
+        attempts: int | None = None,
+        timeout_s: float | None = None,
+    ) -> T:
+        """Runs a closure as a step: ``await run.step("fetch", lambda: fetch(url), returns=str)``.
+
+        This is for libraries that build on workflows. Prefer ``@step``, which also compares the arguments on replay.
+
+        ``name`` identifies the step in the history, and may be used many times. ``function`` is called for each
+        attempt, with the context variables of the caller. It must not change the workflow function's variables, because
+        a replay does not call it. ``returns`` is the type of the result; the default allows ``None``, numbers, text,
+        bytes, and lists and dicts of these. If ``about`` differs on replay, the run is held. ``attempts`` and
+        ``timeout_s`` are those of ``@step``.
+
+        Returns the stored result. Raises the function's ``Rejected``, and ``StepFailed`` after the last attempt.
+        """
+        work = closure_call(name, function, attempts, timeout_s)
+        step = self._execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+        return cast("T", await step.future)
+
     async def wait(self, signal: type[T], *, about: object = None) -> T:
         """Waits for a signal of this type, which somebody sends with ``signal(...)``: for ever, unless given a timeout.
 
@@ -139,6 +167,22 @@ class Run:
         What comes after it must not be refused: a refusal then holds the run.
         """
         self._execution.commit()
+
+
+def current_run() -> Run:
+    """Returns the run whose workflow function is executing, for helpers that are not given it as an argument.
+
+    Raises ``RuntimeError`` anywhere else, also in a step.
+    """
+    execution = current_execution()
+    if execution is None or not isinstance(execution.handle, Run):
+        raise RuntimeError("current_run() was called outside of a workflow function, or in one of its steps")
+    return execution.handle
+
+
+def in_workflow() -> bool:
+    """Returns True in a workflow function and in its tasks, where ``current_run()`` works. It is False in a step."""
+    return current_execution() is not None
 
 
 def digest_of(value: object) -> bytes:
