@@ -39,6 +39,8 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """Grows in the order of joining. Given by the store."""
     reachable: bool = True
     """False: the node that says this has no connection to it."""
+    protocol: int = 1
+    """The newest version of the wire protocol that the node supports."""
 
     def __str__(self) -> str:
         state = self.status.name.lower()

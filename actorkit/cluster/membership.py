@@ -39,6 +39,7 @@ from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import MemberStore, Presence
+from actorkit.remoting import PROTOCOL_VERSIONS
 
 __all__ = ["Announcement", "Membership", "present_members"]
 
@@ -110,7 +111,7 @@ class Membership:
         self._broken: frozenset[frozenset[str]] = frozenset()
         """Pairs of members that do not reach each other."""
         self._broken_since_s = now_s
-        self.myself = Member(node, address, owns=owns, labels=labels)
+        self.myself = Member(node, address, owns=owns, labels=labels, protocol=PROTOCOL_VERSIONS[1])
         self._shards: dict[int, int] = {}
         self._is_behind = False
         """Something has changed since the last announcement was made."""

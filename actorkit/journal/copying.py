@@ -66,6 +66,9 @@ async def copy_journal(
             progress("copied", done, total)
     if users:
         return False
+    # The copy has all records in its database, so it has no archive.
+    for feature in sorted(await source.features() - {"archive"}):
+        await target.use_feature(feature)
     await target.clear_rows()
     for table, first in _TABLES.items():
         async for _, rows in _pages(_table(source, table), first, len(first)):

@@ -33,6 +33,7 @@ from actorkit.journal.protocols import (
     DuePage,
     EventForm,
     EventPage,
+    Feature,
     Fenced,
     Gone,
     Held,
@@ -125,6 +126,7 @@ class MemoryJournal:
         self._runs: dict[str, RunEntry] = {}
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}
         self._releases: dict[str, int] = {}
+        self._features: set[Feature] = set()
 
     @property
     def capabilities(self) -> Capabilities:
@@ -539,6 +541,14 @@ class MemoryJournal:
         return [ShardStatus(number, self._owner(shard), shard.epoch, len(shard.log)) for number, shard in asked]
 
     # -------------------------------------------------------------------------------------------------------- forms
+
+    async def use_feature(self, feature: Feature) -> None:
+        self._check_open()
+        self._features.add(feature)
+
+    async def features(self) -> frozenset[Feature]:
+        self._check_open()
+        return frozenset(self._features)
 
     async def read_forms(self) -> StoredForms:
         self._check_open()

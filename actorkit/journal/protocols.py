@@ -21,7 +21,7 @@ another epoch by then (the fencing token of Kleppmann, "How to do distributed lo
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
@@ -39,6 +39,8 @@ __all__ = [
     "DuePage",
     "EventForm",
     "EventPage",
+    "Feature",
+    "FeatureStore",
     "Fenced",
     "FormStore",
     "Gone",
@@ -675,7 +677,28 @@ class FormStore(Protocol):
         ...
 
 
-class Store(Journal, SnapshotStore, MemberStore, RunStore, FormStore, Protocol):
+Feature: TypeAlias = Literal["archive", "deletion", "retention"]
+"""A way to use a journal that release 7f5fd7a would misread."""
+
+
+class FeatureStore(Protocol):
+    """The features that a journal uses."""
+
+    async def use_feature(self, feature: Feature) -> None:
+        """Marks the journal, permanently, as using a feature. Call it before each write that needs the feature; it
+        does no I/O once it has succeeded.
+
+        Afterwards, release 7f5fd7a can neither open the journal nor join its cluster. Raises ``ConfigurationError``,
+        and changes nothing, while a node of that release is running or the tables cannot be upgraded.
+        """
+        ...
+
+    async def features(self) -> frozenset[Feature]:
+        """Reads the features that any process has marked the journal with."""
+        ...
+
+
+class Store(Journal, SnapshotStore, MemberStore, RunStore, FormStore, FeatureStore, Protocol):
     """Journal, snapshots, members, runs and forms in one store, as every backend here has them."""
 
 

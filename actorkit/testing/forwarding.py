@@ -12,6 +12,7 @@ from actorkit.journal.protocols import (
     AppendResult,
     DuePage,
     EventPage,
+    Feature,
     Held,
     Presence,
     Recorded,
@@ -39,6 +40,7 @@ WRITES: Final = frozenset(
         "release",
         "enter_release",
         "forget_forms",
+        "use_feature",
     }
 )
 """The operations that change what is stored."""
@@ -172,6 +174,13 @@ class ForwardingStore(ABC):
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         statuses: list[ShardStatus] = await self._forward("status", None if shards is None else list(shards))
         return statuses
+
+    async def use_feature(self, feature: Feature) -> None:
+        await self._forward("use_feature", feature)
+
+    async def features(self) -> frozenset[Feature]:
+        used: frozenset[Feature] = await self._forward("features")
+        return used
 
     async def read_forms(self) -> StoredForms:
         found: StoredForms = await self._forward("read_forms")

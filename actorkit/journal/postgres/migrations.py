@@ -101,7 +101,24 @@ ALTER TABLE form REPLICA IDENTITY FULL;
 """Logical replication needs a replica identity for the two tables without a primary key. The functions of this
 revision work without the WAL functions and with any schema name."""
 
-REVISIONS: Final = (_REPLICATION,)
+_FEATURES: Final = """
+CREATE FUNCTION reject_old_member() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF (SELECT value FROM meta WHERE name = 'schema') > 1000 THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = 'the journal uses features of a newer actorkit: upgrade this node';
+    END IF;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER old_member BEFORE INSERT OR UPDATE ON member FOR EACH ROW
+    WHEN (substr(NEW.record, 1, 2) = decode('9298', 'hex')) EXECUTE FUNCTION reject_old_member();
+"""
+"""Rejects heartbeats of release 7f5fd7a once the journal uses a feature. See ``actorkit.journal.features``."""
+
+REVISIONS: Final = (
+    _REPLICATION,
+    _FEATURES,
+)
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.
 """

@@ -8,9 +8,11 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
 from actorkit.journal.postgres.driver import Connection, asyncpg, identifier
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.postgres.schema import FUNCTIONS, NAMES
+from actorkit.journal.protocols import Feature
 
 __all__ = ["Setup"]
 
@@ -108,8 +110,28 @@ class Setup:
         version, revision = meta["schema"], meta.get("revision", 0)
         if version < len(STEPS) or revision < len(REVISIONS):
             await connection.execute("".join((*STEPS[version:], *REVISIONS[revision:], FUNCTIONS)))
-            await connection.execute(_SET_META, "schema", len(STEPS))
-            await connection.execute(_SET_META, "revision", len(REVISIONS))
+            await connection.execute("UPDATE meta SET value = value + $1 WHERE name = 'schema'", len(STEPS) - version)
+            await connection.execute(_SET_META, "revision", max(revision, len(REVISIONS)))
+
+    async def mark(self, feature: Feature, stopped: Heartbeats) -> int:
+        """Marks the journal as using a feature, after running the missing revisions. Returns the revision."""
+        connection = self._connection
+        await self.find()
+        meta = await self._meta()
+        revision = await self.try_to_revise(meta.get("revision", 0))
+        if revision < len(REVISIONS):
+            raise ConfigurationError(
+                f"{self._place} cannot use {feature} until its tables are upgraded. Run `actorkit journal upgrade` as "
+                "the owner of the tables, then try again."
+            )
+        if meta_name(feature) not in meta:
+            # These locks make nodes wait that are joining or sending a heartbeat. The trigger then sees the mark.
+            await connection.execute("SELECT FROM meta WHERE name = 'joined' FOR UPDATE")
+            members = await connection.fetch("SELECT member, beats, record FROM member ORDER BY member FOR UPDATE")
+            check_stopped(feature, [(name.decode(), beats, record) for name, beats, record in members], stopped)
+            await connection.execute(_SET_META, meta_name(feature), 1)
+            await connection.execute(_SET_META, "schema", FEATURES_OFFSET + meta["schema"])
+        return revision
 
     async def try_to_revise(self, revision: int) -> int:
         """Runs the missing revisions if the role may and nothing is in the way. Returns the journal's revision."""
@@ -131,6 +153,8 @@ class Setup:
 
     async def _meta(self) -> dict[str, int]:
         meta: dict[str, int] = dict(await self._connection.fetch("SELECT name, value FROM meta"))
+        meta["schema"] %= FEATURES_OFFSET
+        features_in(self._place, meta)
         if meta["schema"] > len(STEPS):
             raise ConfigurationError(
                 f"{self._place} has version {meta['schema']} of the journal in {self._schema}, and this program knows "

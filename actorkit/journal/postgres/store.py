@@ -15,6 +15,7 @@ from typing import Final
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
+from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres import events, forms, inbox, members, outbox, runs, snapshots, standby
 from actorkit.journal.postgres import rows as postgres_rows
@@ -33,6 +34,7 @@ from actorkit.journal.protocols import (
     DuePage,
     EventForm,
     EventPage,
+    Feature,
     Held,
     Posted,
     Presence,
@@ -98,6 +100,7 @@ class PostgresJournal:
         self._appender: PostgresAppender | None = None
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
+        self._features = FeatureMarker(self, self._mark)
 
     def _new_pool(self) -> Pool:
         servers, size = (
@@ -138,6 +141,7 @@ class PostgresJournal:
         self._appender = PostgresAppender(self._appends, shards=self.shards, settings=self._settings)
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
+        self._features = FeatureMarker(self, self._mark)
 
     async def _prepare(self, connection: Connection, shards: int | None, copy_of: int) -> tuple[bool, str | None]:
         """Creates or checks the tables. Returns whether it has created them, and the server's own address."""
@@ -403,6 +407,17 @@ class PostgresJournal:
     async def forget_forms(self, type: str, event: str | None = None) -> int:
         names = _bytes(type), None if event is None else _bytes(event)
         return len(await self._rest.write(forms.FORGET_FORMS, *names))
+
+    # ----------------------------------------------------------------------------------------------------- features
+
+    async def use_feature(self, feature: Feature) -> None:
+        await self._features.use(feature, self.generation)
+
+    async def _mark(self, feature: Feature, stopped: Heartbeats) -> None:
+        self.revision = await self._rest.prepare(lambda connection: self._setup(connection).mark(feature, stopped))
+
+    async def features(self) -> frozenset[Feature]:
+        return features_in(self._address.place, (name for (name,) in await self._rest.read("SELECT name FROM meta")))
 
     # ------------------------------------------------------------------------------------------------------- copies
 

@@ -1,6 +1,7 @@
 """The tables of a SQLite journal, as numbered migrations. A released migration never changes; add a new one.
 
 A new journal gets the tables of schema 5 and then every later migration. ``upgrade`` runs migrations on older files.
+``REVISIONS`` add what older releases can ignore; every process runs the missing ones when it opens the journal.
 
 ``record`` is filled in the order of commits, so that its rows are always appended; two unique indexes give the shards'
 logs and the streams. Measured (``bench/journal_shapes.py``) against a table clustered by shard and position and one
@@ -23,7 +24,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-__all__ = ["MIGRATIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema"]
+from actorkit.journal.features import FEATURES_OFFSET
+
+__all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
 
 Progress: TypeAlias = Callable[[str, int, int], None]
 """Receives the name of a task, how much of it is done, and its total. It may raise to abort the task."""
@@ -88,6 +91,7 @@ def create_tables(db: sqlite3.Connection, shards: int) -> None:
     db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
     db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
     migrate(db, 5, lambda task, done, total: None)
+    revise(db)
 
 
 def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
@@ -95,7 +99,16 @@ def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
     while schema in MIGRATIONS:
         schema, apply = MIGRATIONS[schema]
         apply(db, progress)
-        db.execute("UPDATE meta SET value = ? WHERE name = 'schema'", (schema,))
+        db.execute("UPDATE meta SET value = value - value % ? + ? WHERE name = 'schema'", (FEATURES_OFFSET, schema))
+
+
+def revise(db: sqlite3.Connection) -> None:
+    """Applies the missing revisions, inside the caller's transaction."""
+    revision: int = db.execute("SELECT coalesce(max(value), 0) FROM meta WHERE name = 'revision'").fetchone()[0]
+    for number, statements in enumerate(REVISIONS[revision:], revision + 1):
+        for statement in statements:
+            db.execute(statement)
+        db.execute("INSERT OR REPLACE INTO meta VALUES ('revision', ?)", (number,))
 
 
 def newest_schema() -> int:
@@ -146,3 +159,18 @@ MIGRATIONS: Final[dict[int, Migration]] = {
     1: Migration(5, _from_1_to_5),
 }
 """The migrations, by the schema that each starts from. Schemas 2 to 4 were never released."""
+
+_FEATURES: Final = tuple(
+    f"""CREATE TRIGGER old_member_{change} BEFORE {change} ON member
+        WHEN substr(NEW.record, 1, 2) = x'9298' AND (SELECT value FROM meta WHERE name = 'schema') > {FEATURES_OFFSET}
+        BEGIN SELECT RAISE(ABORT, 'the journal uses features of a newer actorkit: upgrade this node'); END"""  # noqa: S608
+    for change in ("insert", "update")
+)
+"""Rejects heartbeats of release 7f5fd7a once the journal uses a feature. See ``actorkit.journal.features``."""
+
+REVISIONS: Final[tuple[tuple[str, ...], ...]] = (_FEATURES,)
+"""Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
+``meta.schema`` stays as it is, so nodes of those releases keep running and still start.
+
+A revision holds the write lock while other nodes run, so it must be quick on a large journal.
+"""

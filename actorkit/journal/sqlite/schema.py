@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from actorkit.errors import ConfigurationError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import shards_of_new
-from actorkit.journal.sqlite.migrations import MIGRATIONS, create_tables, newest_schema
+from actorkit.journal.features import FEATURES_OFFSET, features_in
+from actorkit.journal.sqlite.migrations import MIGRATIONS, REVISIONS, create_tables, newest_schema, revise
 
 __all__ = ["APPLICATION_ID", "check_schema", "connect", "connect_read_only", "prepare", "stored_schema", "touch"]
 
@@ -70,7 +73,7 @@ def stored_schema(db: sqlite3.Connection) -> int | None:
     if _application_id(db) != APPLICATION_ID:
         return None
     schema: int = db.execute("SELECT value FROM meta WHERE name = 'schema'").fetchone()[0]
-    return schema
+    return schema % FEATURES_OFFSET
 
 
 def check_schema(file: str | Path, schema: int) -> None:
@@ -98,21 +101,28 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
     if mode != "wal":
         raise JournalUnavailable(f"{file}: SQLite cannot use its log file (mode {mode}): is it on a local file system?")
     if _application_id(db) != APPLICATION_ID:
-        _create(db, shards_of_new(shards))
+        with _transaction(db):
+            create_tables(db, shards_of_new(shards))
+            db.execute(f"PRAGMA application_id={APPLICATION_ID}")
     meta: dict[str, Any] = dict(db.execute("SELECT name, value FROM meta").fetchall())
-    check_schema(file, meta["schema"])
-    if meta["schema"] != newest_schema():
+    schema = meta["schema"] % FEATURES_OFFSET
+    check_schema(file, schema)
+    features_in(file, meta)
+    if schema != newest_schema():
         raise JournalUnavailable(f"{file} was replaced by an older journal while it was being opened; retry")
     if shards is not None and meta["shards"] != shards:
         raise NamespaceMismatch("shards", meta["shards"], shards)
+    if meta.get("revision", 0) < len(REVISIONS):
+        with _transaction(db):
+            revise(db)
     return meta["shards"], meta["generation"], meta["secret"]
 
 
-def _create(db: sqlite3.Connection, shards: int) -> None:
+@contextmanager
+def _transaction(db: sqlite3.Connection) -> Generator[None]:
     db.execute("BEGIN IMMEDIATE")
     try:
-        create_tables(db, shards)
-        db.execute(f"PRAGMA application_id={APPLICATION_ID}")
+        yield
         db.execute("COMMIT")
     except BaseException:
         if db.in_transaction:

@@ -22,6 +22,7 @@ import aiosqlite
 
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
+from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import (
     Acquired,
@@ -31,6 +32,7 @@ from actorkit.journal.protocols import (
     DuePage,
     EventForm,
     EventPage,
+    Feature,
     Held,
     Presence,
     Recorded,
@@ -44,7 +46,7 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite import due, events, forms, members, outbox, rows, snapshots
+from actorkit.journal.sqlite import due, events, features, forms, members, outbox, rows, snapshots
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.errors import read_error
 from actorkit.journal.sqlite.migrations import Progress
@@ -92,6 +94,7 @@ class SqliteJournal:
         self._helper = AppendHelper(str(self._file), settings)
         self._snapshots: _SnapshotGroup | None = None
         self._snapshots_lock = asyncio.Lock()
+        self._features = FeatureMarker(self, self._mark)
 
     @property
     def file(self) -> Path:
@@ -109,6 +112,7 @@ class SqliteJournal:
         writer = SqliteWriter(self._file, self._settings)
         # What an earlier loop has left behind will never end.
         self._snapshots = None
+        self._features = FeatureMarker(self, self._mark)
         try:
             self.shards, self.generation, self.secret = await writer.open(shards)
             check_finished(str(self._file), self.generation, copy_of)
@@ -398,6 +402,17 @@ class SqliteJournal:
 
     async def forget_forms(self, type: str, event: str | None = None) -> int:
         return await self._open_writer().run(lambda db: forms.forget_forms(db, type, event))
+
+    # ----------------------------------------------------------------------------------------------------- features
+
+    async def use_feature(self, feature: Feature) -> None:
+        await self._features.use(feature, self.generation)
+
+    async def _mark(self, feature: Feature, stopped: Heartbeats) -> None:
+        await self._open_writer().run(lambda db: features.mark(db, feature, stopped))
+
+    async def features(self) -> frozenset[Feature]:
+        return features_in(str(self._file), (name for (name,) in await self._read("SELECT name FROM meta", ())))
 
     # ------------------------------------------------------------------------------------------------------- copies
 

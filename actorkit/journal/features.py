@@ -1,0 +1,99 @@
+"""Features that release 7f5fd7a would misread, and the mark that keeps that release away from a journal that uses one.
+
+The mark has three parts, all written in one transaction or before it:
+
+- a row ``feature:<name>`` in ``meta``. A release that does not know the name refuses to open the journal.
+- ``FEATURES_OFFSET`` added to ``meta.schema``. Release 7f5fd7a takes that for a newer schema, and refuses to open it.
+- a trigger on ``member``, which then rejects the heartbeats of 7f5fd7a nodes that had opened the journal earlier.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final, TypeAlias, get_args
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Feature, MemberStore
+
+__all__ = ["FEATURES_OFFSET", "FeatureMarker", "Heartbeats", "check_stopped", "features_in", "meta_name"]
+
+FEATURES_OFFSET: Final = 1000
+
+Heartbeats: TypeAlias = Mapping[str, int]
+"""The number of heartbeats of each member."""
+
+_PREFIX: Final = "feature:"
+_OLD_RECORD: Final = b"\x92\x98"
+"""How a member record of 7f5fd7a begins: a pair whose first item has eight fields. Later releases have more fields."""
+_SILENT_POLLS: Final = 12
+_POLL_S: Final = 0.25
+"""A member that is silent for all polls, which last as long as the default lease, has stopped."""
+
+
+def meta_name(feature: Feature) -> str:
+    return _PREFIX + feature
+
+
+def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
+    """The features that these rows of ``meta`` name. Raises ``ConfigurationError`` for an unknown one."""
+    names = {name.removeprefix(_PREFIX) for name in meta_names if name.startswith(_PREFIX)}
+    known: tuple[Feature, ...] = get_args(Feature)
+    if unknown := names.difference(known):
+        raise ConfigurationError(
+            f"{place} uses {', '.join(sorted(unknown))}, which this version of actorkit does not support. Install the "
+            "newer version that wrote it."
+        )
+    return frozenset(feature for feature in known if feature in names)
+
+
+def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:
+    """Raises ``ConfigurationError`` if a 7f5fd7a node has joined or sent a heartbeat since ``stopped`` was read."""
+    live = [name for name, beats, record in members if record.startswith(_OLD_RECORD) and stopped.get(name) != beats]
+    if live:
+        raise ConfigurationError(
+            f"The journal cannot use {feature} yet, because nodes of an older release of actorkit are running and "
+            f"would misread it: {', '.join(sorted(live)[:5])}. Upgrade or stop those nodes, then try again."
+        )
+
+
+class FeatureMarker:
+    """Implements ``use_feature`` for a store. Concurrent callers share one attempt.
+
+    ``mark`` writes the mark in one transaction, in which it calls ``check_stopped``.
+    """
+
+    def __init__(self, store: MemberStore, mark: Callable[[Feature, Heartbeats], Awaitable[None]]) -> None:
+        self._store = store
+        self._mark = mark
+        self._marked: set[tuple[Feature, int]] = set()
+        self._attempts: dict[Feature, asyncio.Task[None]] = {}
+
+    async def use(self, feature: Feature, generation: int) -> None:
+        """A fail-over or restore may lose the mark, so it is written again in each ``generation`` of the journal."""
+        if (feature, generation) in self._marked:
+            return
+        if feature not in get_args(Feature):
+            raise ValueError(f"{feature!r} is not a journal feature: use one of {', '.join(get_args(Feature))}")
+        attempt = self._attempts.get(feature)
+        if attempt is None or attempt.done():
+            attempt = self._attempts[feature] = asyncio.create_task(self._attempt(feature, generation))
+            attempt.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.shield(attempt)
+
+    async def _attempt(self, feature: Feature, generation: int) -> None:
+        # A killed node stays in the list of members until another node removes it.
+        members = await self._old_members()
+        stopped = {name: beats for name, beats, _ in members}
+        for _ in range(_SILENT_POLLS):
+            if not members:
+                break
+            await asyncio.sleep(_POLL_S)
+            members = await self._old_members()
+            check_stopped(feature, members, stopped)
+        await self._mark(feature, stopped)
+        self._marked.add((feature, generation))
+
+    async def _old_members(self) -> list[tuple[str, int, bytes]]:
+        present = await self._store.announce("", b"")
+        return [(each.member, each.beats, each.record) for each in present if each.record.startswith(_OLD_RECORD)]
