@@ -92,3 +92,10 @@ class MemberSpec(StoreSpec):
         first, last = await store.status([3, 0])
         assert (first.shard, first.owner, first.epoch, first.head) == (3, "", 1, 0)
         assert (last.shard, last.owner, last.epoch, last.head) == (0, OWNER, 1, 2)
+
+    async def test_a_feature_is_listed_once_it_is_used_and_members_go_on(self, store: Store) -> None:
+        assert await store.features() == frozenset()
+        for _ in range(2):
+            await store.use_feature("deletion")
+        assert await store.features() == {"deletion"}
+        assert [each.member for each in await store.announce(OTHER, b"", joins=True)] == [OWNER, OTHER]
