@@ -28,18 +28,19 @@ SEEDS ?= 2000
 SIMULATE_ARGS ?=
 MINUTES ?= 10
 NEMESIS_ARGS ?=
-LINTED := actorkit examples tests bench .ci _actorkit_main.py pytest_actorkit.py
+LINTED := actorkit examples tests bench docs .ci _actorkit_main.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds nemesis test-newest test-lowest coverage
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-slow test-long $(LONG) simulate check bench plots format lock clean
+.PHONY: help run test test-slow test-long $(LONG) simulate check docs bench plots format lock clean
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
 	@echo 'make check        run ruff, mypy, pyright, import-linter and the check of the released API'
+	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-long    run the next five targets'
@@ -50,7 +51,7 @@ help:
 	@echo 'make coverage     report line and branch coverage per package'
 	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
 	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
-	@echo 'make plots        redraw the pictures of docs/analytics.md from a replay of all bookings'
+	@echo 'make plots        redraw the pictures of docs/tutorials/analytics.md from a replay of all bookings'
 	@echo 'make format       format the code and apply the fixes that ruff offers'
 	@echo 'make lock         write the newest versions of all dependencies into $(LOCK)'
 	@echo 'make clean        remove the environment, caches and build results (journals stay)'
@@ -113,6 +114,9 @@ check: $(VENV)/.ready-to-develop
 	$(BIN)/python -m mypy
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 
+docs: $(VENV)/.ready-to-develop
+	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --doctree-dir build/docs/doctrees docs build/docs/html
+
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
@@ -134,7 +138,7 @@ lock:
 	rm -rf build/lock
 
 clean:
-	rm -rf $(VENV) build dist bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) build dist docs/reference/api bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	find actorkit examples tests bench -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(BIN)/python:

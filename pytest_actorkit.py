@@ -3,7 +3,7 @@
 ``actor_system`` starts systems on virtual time, ``simulated_cluster`` whole clusters that crash and are cut off,
 ``sim_seed`` is what makes a run repeatable, ``golden_events`` holds a program to what earlier ones have stored. Test
 functions that use one of the first two may be ``async``: they run on the fixture's own loop, with pytest-asyncio or
-without. ``docs/testing.md`` is the guide.
+without. ``docs/how-to/testing.md`` is the guide.
 
 It stands outside of the package since pytest imports it at every start, in projects that do not use it, too; importing
 anything of the package takes a third of a second. So it imports nothing before a test asks for a fixture.

@@ -16,7 +16,7 @@ import pytest
 
 from tests.processes.ports import free_port
 
-PAGE = (Path(__file__).parent.parent / "docs" / "http.md").read_text()
+PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "web-frameworks.md").read_text()
 TICKETS, WITH_PYDANTIC, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(
     r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL
 )

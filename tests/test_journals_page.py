@@ -1,4 +1,4 @@
-"""What ``docs/journals.md`` says of roles, backups and posted commands works as it stands there."""
+"""What ``docs/how-to/postgresql.md`` says of roles, backups and posted commands works as it stands there."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, applies, comman
 from actorkit.cli.main import main
 from tests.postgres import PostgresServer
 
-PAGE = (Path(__file__).parent.parent / "docs" / "journals.md").read_text()
+PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "postgresql.md").read_text()
 SQL_BLOCKS = re.findall(r"^```sql\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 PYTHON_BLOCKS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 

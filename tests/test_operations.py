@@ -26,7 +26,7 @@ from actorkit.operations import NodeMetrics
 from examples.capacity_service.command_line import cli
 
 PROJECT = Path(__file__).parent.parent
-PAGE = (PROJECT / "docs" / "operations.md").read_text()
+PAGE = (PROJECT / "docs" / "how-to" / "run-a-cluster.md").read_text()
 MANIFEST = list(yaml.safe_load_all((PROJECT / "deploy" / "kubernetes.yaml").read_text()))
 COMPOSE = yaml.safe_load((PROJECT / "deploy" / "compose.yaml").read_text())
 BLOCKS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)

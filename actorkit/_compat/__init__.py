@@ -1,6 +1,7 @@
 """Names and arguments of earlier releases. Each one emits a ``DeprecationWarning`` that names its replacement.
 
-``docs/upgrading.md`` lists them for users. Start reading at ``install``, which the ``actorkit`` package imports.
+``docs/how-to/upgrade-actorkit.md`` lists them for users.
+Start reading at ``install``, which the ``actorkit`` package imports.
 It attaches the deprecated members to the current classes, so those classes stay free of them and type checkers report
 their use. The core imports only ``declarations``, ``effects`` and ``settings``, which import no other package.
 

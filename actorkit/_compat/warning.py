@@ -8,7 +8,7 @@ import warnings
 __all__ = ["deprecated", "deprecation", "removed"]
 
 _NOT_THE_USER = ("actorkit", "importlib", "typing")
-_GUIDE = "See docs/upgrading.md."
+_GUIDE = "See docs/how-to/upgrade-actorkit.md."
 
 
 def deprecation(what: str, advice: str) -> str:

@@ -223,7 +223,7 @@ def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
     store = journal_from_url(url)
     if not isinstance(store, SqliteJournal):
         raise click.ClickException(
-            f"this is for journals in SQLite; a server has its own for that, as {instead}: see docs/journals.md"
+            f"This command is for SQLite journals. For PostgreSQL, use {instead}; see docs/how-to/back-up.md."
         )
     try:
         return work(store.file)

@@ -1,7 +1,7 @@
 """Membership: every process that opens the same journal is in the cluster.
 
 ``Cluster`` is what the rest of actorkit uses. Behind it is ``Membership``, a core without I/O, which reads in the store
-who is there. docs/architecture.md tells how they fit together.
+who is there. docs/explanation/architecture.md tells how they fit together.
 """
 
 from actorkit.cluster.cluster import Cluster

@@ -1,4 +1,4 @@
-"""Tools for tests of actors; ``docs/testing.md`` is the guide.
+"""Tools for tests of actors; ``docs/how-to/testing.md`` is the guide.
 
 ``given`` runs one handler without a loop, and ``to`` names those to whom it sends; ``golden_events`` keeps what a
 journal of today looks like; ``Probe`` is an actor that records what it gets. ``killed_everywhere`` ends the process

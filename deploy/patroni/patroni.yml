@@ -1,5 +1,5 @@
 # Patroni 4 for an actorkit journal. The file is the same on all three servers; server.env holds what differs.
-# docs/failover.md explains how to start it.
+# docs/how-to/database-failover.md explains how to start it.
 scope: actorkit
 
 # Patroni copies this section into etcd when it creates the cluster. Change it later with `patronictl edit-config`.

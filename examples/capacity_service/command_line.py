@@ -205,7 +205,7 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
 
     Nodes may run meanwhile. Until SIGTERM or SIGINT.
     """
-    # What only this needs: see docs/analytics.md.
+    # What only this needs: see docs/tutorials/analytics.md.
     try:
         from sqlalchemy.exc import SQLAlchemyError
 

@@ -1,4 +1,4 @@
-"""Draws the pictures of ``docs/analytics.md`` by the queries that stand there: ``make plots``.
+"""Draws the pictures of ``docs/tutorials/analytics.md`` by the queries that stand there: ``make plots``.
 
 It starts a node on an empty journal, replays all bookings, and writes its history; that takes some minutes.
 """
@@ -22,7 +22,8 @@ from matplotlib.figure import Figure
 
 __all__ = ["answers", "draw"]
 
-_PAGE = Path(__file__).parents[2] / "docs" / "analytics.md"
+_PROJECT = Path(__file__).parents[2]
+_PAGE = _PROJECT / "docs" / "tutorials" / "analytics.md"
 _HTTP = "127.0.0.1:8099"
 
 
@@ -31,11 +32,11 @@ def answers(states: Path) -> dict[str, tuple[str, list[str], list[tuple[Any, ...
     db = duckdb.connect()
     block = r"^```sql\n(.*?)^```\n(?:\n!\[(.*?)\]\((.*?)\)$)?"
     views, *questions = re.findall(block, _PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    db.execute(views[0].replace("'states/", f"'{states}/").replace("'examples/", f"'{_PAGE.parents[1]}/examples/"))
+    db.execute(views[0].replace("'states/", f"'{states}/").replace("'examples/", f"'{_PROJECT}/examples/"))
     found: dict[str, tuple[str, list[str], list[tuple[Any, ...]]]] = {}
     for query, title, picture in questions:
         asked = db.execute(query)
-        found[picture] = title, [column[0] for column in asked.description or ()], asked.fetchall()
+        found[Path(picture).name] = title, [column[0] for column in asked.description or ()], asked.fetchall()
     return found
 
 
@@ -81,8 +82,8 @@ def main() -> None:
             node.send_signal(signal.SIGTERM)
             node.wait()
         for picture, (title, columns, rows) in answers(Path(directory) / "states").items():
-            draw(title, columns, rows, _PAGE.with_name(picture))
-            print(f"docs/{picture}")
+            draw(title, columns, rows, _PROJECT / "docs" / "images" / picture)
+            print(f"docs/images/{picture}")
 
 
 if __name__ == "__main__":

@@ -53,7 +53,7 @@ PUBLIC_MODULES = (
     "actorkit.testing.simulation",
     "actorkit.wire",
 )
-"""The names in ``__all__`` of these modules are public. docs/upgrading.md has the same list."""
+"""The names in ``__all__`` of these modules are public. The API reference is generated from this list."""
 
 _DUNDERS = ("__call__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__", "__len__", "__getitem__")
 _START_S = 120.0
@@ -74,7 +74,7 @@ def public_names(project):
     for module in PUBLIC_MODULES:
         with suppress(ImportError):
             found |= {(module, name) for name in getattr(importlib.import_module(module), "__all__", ())}
-    for file in (project / "README.md", *project.glob("docs/*.md"), *project.glob("examples/**/*.py")):
+    for file in (project / "README.md", *project.glob("docs/**/*.md"), *project.glob("examples/**/*.py")):
         found |= set(imports_in(file.read_text(encoding="utf-8")))
     return found
 

@@ -81,12 +81,6 @@ def test_a_retired_entry_is_excused_only_while_it_is_gone():
     assert "is not broken" in surface.problems(old, old, retired)[0]
 
 
-def test_the_docs_list_the_public_modules():
-    page = (surface.PROJECT / "docs" / "upgrading.md").read_text()
-    section = page.partition("## What is public")[2].partition("\n## ")[0]
-    assert sorted(re.findall(r"`(actorkit[\w.]*)`", section)) == sorted(inventory.PUBLIC_MODULES)
-
-
 def test_the_examples_import_only_public_names():
     public = {(module, name) for module in inventory.PUBLIC_MODULES for name in importlib.import_module(module).__all__}
     public |= {tuple(module.rsplit(".", 1)) for module in inventory.PUBLIC_MODULES}

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 PROJECT = Path(__file__).parent.parent.parent
-PAGE = (PROJECT / "docs" / "tables.md").read_text()
+PAGE = (PROJECT / "docs" / "how-to" / "sql-tables.md").read_text()
 
 
 def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) -> None:

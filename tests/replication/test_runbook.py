@@ -1,4 +1,4 @@
-"""Follows the runbook in docs/failover.md, by running its commands on three real servers."""
+"""Follows the runbook in docs/how-to/database-failover.md, by running its commands on three real servers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.replication.kit import USER, cli, until
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[2] / "docs" / "failover.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "how-to" / "database-failover.md").read_text()
 PORTS = {"db-a": 5001, "db-b": 5002, "db-c": 5003}
 """These only name Unix sockets in the test's directory."""
 WALLETS = 10

@@ -46,7 +46,7 @@ def test_every_kind_of_fault_can_be_injected() -> None:
 
 
 def test_the_guarantees_say_which_kind_is_which_fault() -> None:
-    text = (PROJECT / "docs" / "guarantees.md").read_text()
+    text = (PROJECT / "docs" / "explanation" / "guarantees.md").read_text()
     table = text[text.index("| fault | kinds of fault in the simulation |") :].partition("\n\n")[0]
     told: dict[str, set[int]] = {kind: set() for kind in CATALOGUE}
     for number, kinds in re.findall(r"^\| (\d+) [^|]*\| ([^|]*) \|$", table, re.MULTILINE):

@@ -163,7 +163,7 @@ async def test_no_seat_is_sold_twice_although_all_want_the_same_and_a_node_is_ki
 
 
 def test_the_tutorial_shows_the_code_as_it_is() -> None:
-    tutorial = (PROJECT / "docs" / "tutorial-tickets.md").read_text()
+    tutorial = (PROJECT / "docs" / "tutorials" / "ticket-shop.md").read_text()
     code = "".join((PROJECT / "examples" / "ticket_shop" / name).read_text() for name in ("domain.py", "shop.py"))
     shown = re.findall(r"^```py\n(.*?)^```$", tutorial, re.MULTILINE | re.DOTALL)
     assert shown

@@ -13,7 +13,7 @@ import pytest
 from tests.wallet.nodes import node
 
 PROJECT = Path(__file__).parent.parent.parent
-PAGE = (PROJECT / "docs" / "tutorial-wallet.md").read_text()
+PAGE = (PROJECT / "docs" / "tutorials" / "wallet.md").read_text()
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the page's requests are made with curl")

@@ -283,7 +283,7 @@ class Violation(msgspec.Struct, frozen=True):
     """A checker's finding: the promise that is broken, where, and the evidence."""
 
     invariant: str
-    """The letter of the invariant (A to I, as in ``docs/guarantees.md``), or the promise (P1 to P13)."""
+    """The letter of the invariant (A to I, as in ``docs/explanation/guarantees.md``), or the promise (P1 to P13)."""
     subject: str
     """The subject: an entity, a shard, a node."""
     what: str

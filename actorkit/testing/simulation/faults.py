@@ -23,7 +23,7 @@ class FaultKind(msgspec.Struct, frozen=True):
     """One way in which things go wrong."""
 
     numbers: tuple[int, ...]
-    """The numbers that it has among the faults of ``docs/guarantees.md``."""
+    """The numbers that it has among the faults of ``docs/explanation/guarantees.md``."""
     intensity: str
     """The meaning of the intensity, from 0 to 1."""
     hits: str

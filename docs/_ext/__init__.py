@@ -1,0 +1,38 @@
+"""A Sphinx extension that generates the reference pages from the code.
+
+A page marks the place with a comment, which plain Markdown viewers hide: ``<!-- generated: cli -->``, or
+``<!-- include: ../CHANGELOG.md -->`` for a page that is kept outside docs/.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from sphinx.application import Sphinx
+from sphinx.environment import BuildEnvironment
+
+from _ext import api, cli, links, metrics, settings
+
+_GENERATORS = {"api": api.markdown, "cli": cli.markdown, "metrics": metrics.markdown, "settings": settings.markdown}
+_GENERATED = re.compile(r"^<!-- generated: (\w+) -->$", re.MULTILINE)
+
+
+def _read(app: Sphinx, name: str, source: list[str]) -> None:
+    page = Path(app.env.doc2path(name))
+    if page.suffix == ".md":
+        text = links.for_the_site(source[0], page, Path(app.srcdir))
+        source[0] = _GENERATED.sub(lambda found: _GENERATORS[found[1]](), text)
+
+
+def _always_outdated(app: Sphinx, env: BuildEnvironment, *_: set[str]) -> list[str]:
+    """Sphinx cannot tell when the code behind a generated page, or an included file, has changed."""
+    texts = {name: Path(env.doc2path(name)).read_text(encoding="utf-8") for name in env.found_docs}
+    return [name for name, text in texts.items() if _GENERATED.search(text) or links.INCLUDE.search(text)]
+
+
+def setup(app: Sphinx) -> dict[str, bool]:
+    api.write_pages(Path(app.srcdir) / "reference" / "api")
+    app.connect("source-read", _read)
+    app.connect("env-get-outdated", _always_outdated)
+    return {"parallel_read_safe": True}

@@ -1,0 +1,76 @@
+"""The settings reference: every class whose name ends in ``Settings``, with the docstrings of its fields."""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import inspect
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from _ext.library import modules, prose, table
+from actorkit import SystemSettings
+
+
+def _is_settings(cls: object) -> bool:
+    has_fields = inspect.isclass(cls) and (issubclass(cls, msgspec.Struct) or dataclasses.is_dataclass(cls))
+    return has_fields and cls.__name__.endswith("Settings") and cls.__module__.startswith("actorkit.")
+
+
+def _fields(cls: type) -> Iterator[tuple[str, str, str]]:
+    """Yields the name, the default as it is written, and the docstring. Deprecated fields are inherited, so absent."""
+    [definition] = ast.parse(inspect.getsource(cls)).body
+    for statement, following in itertools.zip_longest(definition.body, definition.body[1:]):
+        if isinstance(statement, ast.AnnAssign):
+            text = following.value.value if isinstance(following, ast.Expr) else ""
+            yield statement.target.id, "" if statement.value is None else ast.unparse(statement.value), text
+
+
+def _default(cls: type, name: str) -> Any:
+    fields = msgspec.structs.fields(cls) if issubclass(cls, msgspec.Struct) else dataclasses.fields(cls)
+    [field] = [each for each in fields if each.name == name]
+    return field.default_factory() if callable(field.default_factory) else field.default
+
+
+def shown(name: str, value: object) -> str:
+    if isinstance(value, int) and "bytes" in name:
+        for shift, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
+            if value and value % (1 << shift) == 0:
+                return f"{value >> shift} {unit}"
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    if isinstance(value, bool | str | tuple | None):
+        return f"`{value!r}`"
+    return f"{value:,}" if isinstance(value, int | float) else f"`{type(value).__name__}()`"
+
+
+def _sections(cls: type, path: str, seen: set[type]) -> Iterator[str]:
+    seen.add(cls)
+    rows, nested = [], []
+    for name, written, text in _fields(cls):
+        default = _default(cls, name)
+        if _is_settings(type(default)):
+            nested.append((type(default), f"{path or cls.__name__}.{name}"))
+            text = text or f"See [{type(default).__name__}](#{type(default).__name__.lower()})."
+        else:
+            text = prose(text)
+        rows.append((f"`{name}`", shown(name, default) if written else "required", text))
+    module = "actorkit" if cls is SystemSettings else cls.__module__
+    place = f" It is the value of `{path}`." if path else ""
+    yield f"## {cls.__name__}\n\n{prose(cls.__doc__ or '')}\n\nImport it from `{module}`.{place}"
+    yield table(("Setting", "Default", "Meaning"), rows)
+    for each, its_path in nested:
+        yield from _sections(each, its_path, seen)
+
+
+def markdown() -> str:
+    seen: set[type] = set()
+    parts = list(_sections(SystemSettings, "", seen))
+    for module in modules():
+        for cls in list(vars(module).values()):
+            if _is_settings(cls) and cls.__module__ == module.__name__ and cls not in seen:
+                parts += _sections(cls, "", seen)
+    return "\n\n".join(parts)

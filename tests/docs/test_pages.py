@@ -1,0 +1,40 @@
+"""The pages of the manual work as written."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.docs.pages import DOCS, PROJECT, RUN, follow, text_of
+
+PAGES = sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", [page for page in PAGES if f"\n{RUN}\n" in text_of(page)])
+def test_a_reader_can_follow_the_page(page, tmp_path):
+    follow(text_of(page), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("command", "output"),
+    [("exit 3", ""), ("echo one", "two\n"), ("echo one; echo two", "two\none\n"), ("echo one two", "one\n")],
+)
+def test_a_page_that_is_wrong_fails(command, output, tmp_path):
+    with pytest.raises(AssertionError):
+        follow(f"{RUN}\n```sh\n{command}\n```\n\n```text\n{output}```\n", tmp_path)
+
+
+def test_every_link_to_a_file_leads_somewhere():
+    pages = [
+        *PROJECT.glob("*.md"),
+        *(path for name in ("bench", "docs", "examples") for path in (PROJECT / name).rglob("*.md")),
+    ]
+    links = [(page, target) for page in pages for target in re.findall(r"\]\((?!\w+:)([^)#\s]+)", prose_of(page))]
+    assert links
+    assert [(page.name, target) for page, target in links if not (page.parent / target).exists()] == []
+
+
+def prose_of(page):
+    return re.sub(r"^```.*?^```$|`[^`\n]*`", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
