@@ -1,4 +1,4 @@
-"""All settings of a system in one place; each package documents its own."""
+"""The settings of an `ActorSystem`, grouped by package."""
 
 from __future__ import annotations
 
@@ -17,13 +17,28 @@ __all__ = ["SystemSettings"]
 
 
 class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of an ``ActorSystem``. The defaults are meant to be right; every part can be replaced."""
+    """All settings of an `ActorSystem`. The defaults suit most applications.
+
+    Replace only the groups that you need::
+
+        from actorkit.sharding.settings import ShardingSettings
+
+        SystemSettings(sharding=ShardingSettings(passivate_after_s=600))
+    """
 
     actors: ActorSettings = ActorSettings()
+    """Plain actors: mailboxes, timers and supervision."""
     persistence: PersistenceSettings = PersistenceSettings()
+    """Entities: deadlines, recovery, snapshots and idempotency keys."""
     sharding: ShardingSettings = ShardingSettings()
+    """Shard ownership, routing, passivation, and the delivery of messages and reminders."""
     writer: WriterSettings = WriterSettings()
+    """Group commit to the journal."""
     readmodel: ReadModelSettings = ReadModelSettings()
+    """Replication of published values."""
     remoting: RemotingSettings = RemotingSettings()
+    """Connections between nodes."""
     cluster: ClusterSettings = ClusterSettings()
+    """Membership and failure detection."""
     workflows: WorkflowSettings = WorkflowSettings()
+    """Workflow execution."""

@@ -1,51 +1,51 @@
-"""Every exception that actorkit raises, in one tree.
+"""The exceptions that actorkit raises.
 
 ::
 
     ActorkitError
-    ├── CallError                        how a call may end, other than with its reply
-    │   ├── Rejected                     the actor refused it: a business error, raised by its author
-    │   │   ├── IdempotencyKeyReused     the key was used before, with other arguments
-    │   │   ├── RunCancelled             a workflow was cancelled, or has run out of time; what it had done is undone
-    │   │   │   └── RunTerminated        a workflow was ended by force; nothing is undone
-    │   │   └── StepFailed               a step of a workflow has failed as often as it may
-    │   ├── Overloaded                   a bounded queue was full: not executed, retry later
-    │   ├── Unavailable                  surely not executed
-    │   │   ├── HandlerFailed            the handler raised: what it had decided was discarded
+    ├── CallError                        a call ended without a reply
+    │   ├── Rejected                     a business error that the handler raised
+    │   │   ├── IdempotencyKeyReused     the key was already used with other arguments
+    │   │   ├── RunCancelled             the run was cancelled or timed out, and was compensated
+    │   │   │   └── RunTerminated        the run was terminated without compensation
+    │   │   └── StepFailed               a workflow step used up its attempts
+    │   ├── Overloaded                   a queue is full; the call was not executed
+    │   ├── Unavailable                  the call was not executed
+    │   │   ├── HandlerFailed            the handler raised; its events were discarded
     │   │   └── RecoveryFailed           the entity's state cannot be rebuilt from the journal
-    │   └── OutcomeUnknown               it may or may not have happened
-    ├── DeclarationError                 a class (actor, event, state) is declared wrongly
-    │   └── EventMismatch                the journal has events that the declared ones do not fit
-    ├── ConfigurationError               a setting or a URL is not usable
-    │   └── InvalidId                    a text is no id of an entity or a run
-    ├── ValueTooLarge                    a value is too large or too deeply nested to be stored
-    ├── ActorStopped                     the actor that was to receive a message has stopped
-    ├── EventError                       an event in the journal cannot be used
-    │   ├── UnknownEvent                 no class is declared for its name
-    │   ├── UnknownEventVersion          it was written by a newer version of the program
-    │   └── UndecodableEvent             its bytes do not fit its declaration
-    ├── VersionNotReached                a past version was asked for that does not exist yet
-    ├── WireError                        what came from another node, or was to go there, cannot be used
-    │   ├── FrameError                   no frame, or a damaged, forged, repeated or too large one
-    │   ├── UnknownMessage               a message of a type that is not declared
-    │   ├── UndecodableMessage           its bytes do not fit its declaration
-    │   ├── MessageTooLarge              its encoding exceeds the limit
-    │   └── UpdateRefused                an update of the read model is not what its writer can have written
-    ├── ConnectionFailed                 another node cannot be reached, or the connection has broken
-    │   └── HandshakeFailed              whoever is there is not who was to be talked to
-    ├── NotJoined                        this node has not become a member of its cluster
-    ├── SimulationError                  a simulated run cannot go on
-    │   ├── SimulationEscape             something reached past the simulation for a clock, socket, thread, ...
-    │   └── SimulationStuck              what the run waits for will never happen, or not in time
-    └── JournalError
-        ├── JournalUnavailable           the store cannot be reached: what was asked was surely not done
-        ├── AppendUncertain              an append failed or timed out: it may or may not be stored
-        ├── JournalFailed                the store failed in a way after which the process must not go on
-        ├── NamespaceMismatch            the store was created with other parameters (number of shards)
-        └── JournalCorrupt               what is stored contradicts itself (a gap, a duplicate)
+    │   └── OutcomeUnknown               the call may or may not have been executed
+    ├── DeclarationError                 an actor, event, state or workflow is declared incorrectly
+    │   └── EventMismatch                the classes are incompatible with stored events
+    │       └── PendingCallMismatch      the commands are incompatible with pending messages
+    ├── ConfigurationError               a setting or URL is invalid
+    │   └── InvalidId                    an entity id or run id is invalid
+    ├── ValueTooLarge                    a value is too large or too deeply nested to store
+    ├── ActorStopped                     the receiving actor has stopped
+    ├── EventError                       a stored event cannot be read
+    │   ├── UnknownEvent                 no class has its name
+    │   ├── UnknownEventVersion          a newer version of the program wrote it
+    │   └── UndecodableEvent             its data does not match its class
+    ├── VersionNotReached                the requested entity version does not exist yet
+    ├── WireError                        a message between nodes cannot be sent or read
+    │   ├── FrameError                   a frame is damaged, forged, repeated or too large
+    │   ├── UnknownMessage               the message type is not registered
+    │   ├── UndecodableMessage           the data does not match the message type
+    │   ├── MessageTooLarge              the message exceeds the size limit
+    │   └── UpdateRefused                a read model update is invalid
+    ├── ConnectionFailed                 another node is unreachable
+    │   └── HandshakeFailed              the peer is not a compatible node of this cluster
+    ├── NotJoined                        the node is not a cluster member
+    ├── SimulationError                  a simulation cannot continue
+    │   ├── SimulationEscape             the code used a real clock, socket or thread
+    │   └── SimulationStuck              the run waits for something that never happens
+    └── JournalError                     a journal operation failed
+        ├── JournalUnavailable           the store is unreachable; nothing was done
+        ├── AppendUncertain              an append may or may not have been stored
+        ├── JournalFailed                the store failed, and the process must exit
+        ├── NamespaceMismatch            the journal was created with other parameters
+        └── JournalCorrupt               the stored data is inconsistent
 
-Each message says what happened, to what, and what to do about it. Facts are kept in attributes, the text is made in
-``__str__``.
+Handle errors by class and by attribute. The wording of messages may change between releases.
 """
 
 from __future__ import annotations
@@ -101,39 +101,49 @@ __all__ = [
 ]
 
 
+def _ended(clause: str) -> str:
+    """Adds a full stop unless the text has one."""
+    return clause if clause.endswith((".", "?", "!")) else f"{clause}."
+
+
 class ActorkitError(Exception):
-    """The root of the tree: catch it to catch everything that actorkit raises."""
+    """The base class of actorkit's exceptions."""
 
 
 # ---------------------------------------------------------------------------------------------------------- calls
 
 
 class CallError(ActorkitError):
-    """A call ended otherwise than with its reply."""
+    """The base class of the errors with which a call to an actor, entity or workflow can end."""
 
     retryable: ClassVar[bool] = False
-    """True if the same call may be sent again as it is, without a risk of doing it twice."""
+    """Whether the same call can be sent again without the risk that it takes effect twice."""
 
 
 class Rejected(CallError):
-    """The actor refused the command; nothing that its handler had emitted was kept.
+    """A business error: the handler rejected the command, and the events that it had emitted were discarded.
 
-    Raised by authors of actors, and raised again as itself at the caller, on whatever node that is. Subclass it for
-    refusals that callers tell apart; ``code`` is the stable name under which a refusal travels and is journalled, and
-    ``details`` are facts (anything that MessagePack can carry) for the caller::
+    Raise it in a command handler. The caller gets an instance of the same class, on whichever node it runs. Define a
+    subclass for each rejection that callers need to tell apart::
 
         class SoldOut(Rejected, code="sold-out"): ...
 
-        raise SoldOut("only 2 are left", remaining=2)
+        raise SoldOut("Only 2 are left.", remaining=2)
 
-    One with an ``__init__`` of its own arrives with all attributes that this has set.
+    A subclass with its own `__init__` arrives with all the attributes that this method has set.
 
-    A refusal of a command that carries an idempotency key is journalled, so that a retry gets the same one; with
-    ``remembered=False`` in the class line it is not, and a retry is decided anew.
+    If the command has an idempotency key, the rejection is stored, and a retry gets the same rejection. With
+    `remembered=False` in the class definition it is not stored, and a retry runs the handler again.
+
+    Args:
+        reason: An explanation for people.
+        **details: Values for the calling program. They must be serializable with MessagePack.
     """
 
     code: ClassVar[str] = "rejected"
+    """The stable name under which the rejection is stored and sent. Defaults to the name of the subclass."""
     remembered: ClassVar[bool] = True
+    """Whether the rejection is stored with the command's idempotency key."""
     registry: ClassVar[dict[str, type[Rejected]]] = {}
 
     reason: str
@@ -157,8 +167,9 @@ class Rejected(CallError):
         known = Rejected.registry.get(cls.code)
         if known is not None and (known.__module__, known.__qualname__) != (cls.__module__, cls.__qualname__):
             raise DeclarationError(
-                f"the code {cls.code!r} of {cls.__qualname__} is taken by {known.__module__}.{known.__qualname__}: "
-                f"give it another one, as in class {cls.__name__}(Rejected, code='...')"
+                f"{cls.__qualname__} uses the rejection code {cls.code!r}, which "
+                f"{known.__module__}.{known.__qualname__} already has. Give it another code: class "
+                f"{cls.__name__}(Rejected, code='...')."
             )
         Rejected.registry[cls.code] = cls
 
@@ -170,7 +181,16 @@ class Rejected(CallError):
 
     @staticmethod
     def rebuild(code: str, attributes: Mapping[str, Any], args: tuple[Any, ...] = ()) -> Rejected:
-        """The refusal as it was raised; a code that is not declared here arrives as a plain ``Rejected`` with it."""
+        """Recreates a rejection that was stored or sent between nodes.
+
+        Args:
+            code: The code of its class.
+            attributes: Its instance attributes.
+            args: Its positional arguments.
+
+        Returns:
+            An instance of the class with this code, or a plain `Rejected` if this program has no such class.
+        """
         cls = Rejected.registry.get(code)
         rejected = Rejected.__new__(cls or Rejected, *args)
         vars(rejected).update(attributes if cls is not None else {**attributes, "code": code})
@@ -181,41 +201,59 @@ Rejected.registry["rejected"] = Rejected
 
 
 class IdempotencyKeyReused(Rejected, code="actorkit.idempotency-key-reused", remembered=False):
-    """The idempotency key was used before for a call with other arguments; nothing was done."""
+    """The idempotency key was already used for a call with other arguments. Nothing was executed."""
 
 
 class RunCancelled(Rejected, code="actorkit.run-cancelled"):
-    """The run of a workflow was cancelled, or its own code gave it no more time. What it had done is undone."""
+    """The workflow run was cancelled, or a time limit in its code expired. Its steps were compensated."""
 
 
 class RunTerminated(RunCancelled, code="actorkit.run-terminated"):
-    """The run of a workflow was ended with ``terminate``. Its compensations have not run."""
+    """The workflow run was ended with `terminate`. Its compensations have not run."""
 
 
 class StepFailed(Rejected, code="actorkit.step-failed"):
-    """A function marked with ``@step(attempts=...)`` has failed so often.
+    """A function marked with `@step(attempts=...)` failed on every attempt.
 
-    It may have happened all the same, so what undoes it is called.
+    An attempt may have taken effect even so, and therefore the step's compensation is called.
     """
 
 
 class Overloaded(CallError):
-    """A bounded queue was full. The call was not executed; retry after ``retry_after_s`` seconds."""
+    """A bounded queue is full. The call was not executed, so it is safe to retry.
+
+    Attributes:
+        what: The queue that is full, in words.
+        limit: The limit that was reached, in the unit of the setting.
+        retry_after_s: The suggested wait before a retry, in seconds.
+        setting: The setting that raises the limit, such as `"PersistenceSettings.calls_max"`. Empty if the error came
+            from a node of an older release.
+    """
 
     retryable = True
 
-    def __init__(self, what: str, *, limit: int, retry_after_s: float = 1.0) -> None:
+    def __init__(self, what: str, *, limit: int, retry_after_s: float = 1.0, setting: str = "") -> None:
         super().__init__(what, limit, retry_after_s)
         self.what = what
         self.limit = limit
         self.retry_after_s = retry_after_s
+        self.setting = setting
 
     def __str__(self) -> str:
-        return f"{self.what} is full ({self.limit}): not executed, retry in {self.retry_after_s:g} s"
+        remedy = f", or raise {self.setting}" if self.setting else ""
+        return (
+            f"The call was not executed, because {self.what} is full (limit: {self.limit:,}). Retry in "
+            f"{self.retry_after_s:g} s{remedy}."
+        )
 
 
 class Unavailable(CallError):
-    """The call was surely not executed: nobody could take it within its deadline."""
+    """The call was not executed, because no node could accept it before its deadline. It is safe to retry.
+
+    Attributes:
+        target: The entity, run or actor that was called.
+        why: The cause, in words.
+    """
 
     retryable = True
 
@@ -225,34 +263,38 @@ class Unavailable(CallError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"{self.target} did not execute the call: {self.why}"
+        return f"{self.target} did not execute the call: {_ended(self.why)}"
 
 
 class HandlerFailed(Unavailable):
-    """The handler raised something other than ``Rejected``.
+    """The handler raised an exception other than `Rejected`.
 
-    What it had decided was discarded, so in the journal nothing happened; what it did elsewhere by itself is not
-    undone. ``__cause__`` is the exception where the handler ran in this process. You will *not* get it for a fault of
-    the store or of the network.
+    Its events and messages were discarded, so the journal is unchanged. Side effects that the handler performed itself
+    are not reverted. If the handler ran in this process, `__cause__` is its exception. You will *not* get this error
+    for a failure of the store or the network.
     """
 
     retryable = False
 
 
 class RecoveryFailed(Unavailable):
-    """The entity's state cannot be rebuilt from the journal, so it takes no calls.
+    """The entity's state cannot be rebuilt from the journal, so the entity accepts no calls.
 
-    ``__cause__`` is what a method for its events has raised, if one has. Other entities are not affected. The next call
-    tries again.
+    If an `@applies` method raised, `__cause__` is its exception. Other entities are not affected. The next call tries
+    the recovery again.
     """
 
     retryable = False
 
 
 class OutcomeUnknown(CallError):
-    """The call may or may not have happened, and it could not be settled within the deadline.
+    """The deadline passed before it was known whether the call was executed.
 
-    Repeat it with the same idempotency key, and it happens once.
+    Retry with the same idempotency key, so that the call takes effect only once.
+
+    Attributes:
+        target: The entity, run or actor that was called.
+        why: The cause, in words.
     """
 
     def __init__(self, target: str, why: str) -> None:
@@ -262,8 +304,8 @@ class OutcomeUnknown(CallError):
 
     def __str__(self) -> str:
         return (
-            f"whether {self.target} executed the call is unknown: {self.why}; repeat it with the same idempotency key, "
-            "and it happens once"
+            f"It is unknown whether {self.target} executed the call: {_ended(self.why)} Retry with the same "
+            "idempotency key, so that the call takes effect only once."
         )
 
 
@@ -271,22 +313,22 @@ class OutcomeUnknown(CallError):
 
 
 class DeclarationError(ActorkitError, TypeError):
-    """An actor, event or state class is declared wrongly. Raised when the class is defined or first used."""
+    """An actor, event, state or workflow is declared incorrectly. Raised when it is defined or first used."""
 
 
 class EventMismatch(DeclarationError):
-    """The journal has events that the classes of this program would misread, or not read at all.
+    """The journal has events that the classes of this program would misread or could not read.
 
-    Raised when a system starts, and by the first use of a class that was defined later. Nothing has been changed.
+    Raised when a system starts, or at the first use of a class that was defined later. Nothing has been changed.
     """
 
     _SHOWN_MAX = 20
-    _HEADLINE = "the classes of this program do not fit the events that the journal has:"
+    _HEADLINE = "The classes of this program are incompatible with the events in the journal:"
 
     def __init__(self, problems: Sequence[tuple[str, str]]) -> None:
         super().__init__(problems)
         self.problems = problems
-        """The mismatches, each with what to do about it."""
+        """The incompatibilities, as pairs of a description and a remedy."""
 
     def __str__(self) -> str:
         lines = [self._HEADLINE]
@@ -306,15 +348,15 @@ class PendingCallMismatch(EventMismatch):
     been changed.
     """
 
-    _HEADLINE = "the commands of this program do not fit the pending messages and reminders:"
+    _HEADLINE = "The commands of this program are incompatible with pending messages or reminders:"
 
 
 class ConfigurationError(ActorkitError, ValueError):
-    """A setting or a URL is not usable; the text says which and what it should look like."""
+    """A setting, argument or URL is invalid. The message names it and says what is expected."""
 
 
 class InvalidId(ConfigurationError):
-    """A text is no id of an entity or a run. Ids mostly come from clients, who are told so by ``Problem.of``."""
+    """An entity id or run id is invalid. `Problem.of` turns this error into HTTP status 400."""
 
 
 class ValueTooLarge(ActorkitError, TypeError):
@@ -326,18 +368,28 @@ class ValueTooLarge(ActorkitError, TypeError):
 
 
 class ActorStopped(ActorkitError):
-    """The actor has stopped, or never existed: the message was not handled and counts as a dead letter."""
+    """The actor has stopped or never existed. The message was not handled and counts as a dead letter.
+
+    Attributes:
+        path: The actor's path.
+    """
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
         self.path = path
 
     def __str__(self) -> str:
-        return f"the actor {self.path} has stopped: the message was not handled"
+        return f"The actor {self.path} has stopped, so the message was not handled."
 
 
 class VersionNotReached(ActorkitError, LookupError):
-    """A past version was asked for that the entity has not reached yet."""
+    """The requested version of an entity does not exist yet.
+
+    Attributes:
+        stream: The entity, as `type/id`.
+        asked: The requested version.
+        reached: The entity's latest version.
+    """
 
     def __init__(self, stream: str, asked: int, reached: int) -> None:
         super().__init__(stream, asked, reached)
@@ -346,27 +398,31 @@ class VersionNotReached(ActorkitError, LookupError):
         self.reached = reached
 
     def __str__(self) -> str:
-        return f"{self.stream} is at version {self.reached}: version {self.asked} does not exist yet"
+        return f"Version {self.asked} of {self.stream} does not exist yet. The latest is version {self.reached}."
 
 
 # -------------------------------------------------------------------------------------------------------- remoting
 
 
 class WireError(ActorkitError):
-    """A message that came from another node, or was to go there, cannot be used."""
+    """A message between nodes cannot be sent or read."""
 
 
 class FrameError(WireError):
-    """Bytes that are no frame, or one that is damaged, forged, repeated, out of order or too large.
+    """A frame from another node is malformed, forged, repeated, out of order or too large.
 
-    The connection that it came on is closed, since nothing that follows can be trusted.
+    The connection is closed, because the data that follows cannot be trusted.
     """
 
 
 class UnknownMessage(WireError):
-    """A message of a type that is not declared here. The message is dropped, the others of its frame are not.
+    """A message has a type that is not registered on this node. Only this message is dropped.
 
-    To send: register its type first. Received: the peer runs another version of the program.
+    To send a message, register its type first. If the message was received, the peer runs another version of the
+    program.
+
+    Attributes:
+        tag: The name of the message type.
     """
 
     def __init__(self, tag: str) -> None:
@@ -374,11 +430,16 @@ class UnknownMessage(WireError):
         self.tag = tag
 
     def __str__(self) -> str:
-        return f"no message type is declared under {self.tag!r}: register it on every node before one sends it"
+        return f"No message type is registered under {self.tag!r}. Register it on every node before any node sends it."
 
 
 class UndecodableMessage(WireError):
-    """A message whose bytes do not fit its declaration, or whose fields MessagePack cannot hold."""
+    """A message does not match its declared type, or MessagePack cannot serialize its fields.
+
+    Attributes:
+        tag: The name of the message type.
+        why: The cause, in words.
+    """
 
     def __init__(self, tag: str, why: str) -> None:
         super().__init__(tag, why)
@@ -386,11 +447,17 @@ class UndecodableMessage(WireError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"a message {self.tag!r} does not fit its declaration: {self.why}"
+        return f"A message {self.tag!r} does not match its declared type: {_ended(self.why)}"
 
 
 class MessageTooLarge(WireError):
-    """A message exceeds the limit. It was not sent; or a peer with a higher limit sent it, and it was dropped."""
+    """A message exceeds `WireSettings.message_max_bytes`. It was not sent, or was dropped on arrival.
+
+    Attributes:
+        tag: The name of the message type.
+        size_bytes: The size of the encoded message.
+        limit_bytes: This node's limit.
+    """
 
     def __init__(self, tag: str, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(tag, size_bytes, limit_bytes)
@@ -400,16 +467,20 @@ class MessageTooLarge(WireError):
 
     def __str__(self) -> str:
         return (
-            f"a message {self.tag!r} of {self.size_bytes} bytes exceeds the limit of {self.limit_bytes}: send less in "
-            "one message, or raise message_max_bytes on every node"
+            f"A message {self.tag!r} of {self.size_bytes} bytes exceeds the limit of {self.limit_bytes} bytes. Send "
+            "less in one message, or raise WireSettings.message_max_bytes on every node."
         )
 
 
 class UpdateRefused(WireError):
-    """An update of the read model, or a part of one, is not what the writer of its document can have written.
+    """A read model update from another node is invalid or incomplete, and was not applied.
 
-    Nothing of it is shown; the next round of gossip pulls again what is missing. Where it comes again and again, some
-    node runs another version of the program, or is hostile.
+    The next synchronization round fetches the missing data again. If the error repeats, a node runs another version of
+    the program or has been compromised.
+
+    Attributes:
+        what: The update, in words.
+        why: The cause, in words.
     """
 
     def __init__(self, what: str, why: str) -> None:
@@ -418,11 +489,16 @@ class UpdateRefused(WireError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"{self.what} was refused: {self.why}"
+        return f"This node rejected {self.what}: {_ended(self.why)}"
 
 
 class ConnectionFailed(ActorkitError):
-    """Another node cannot be reached, or the connection to it has broken."""
+    """Another node is unreachable, or the connection to it broke.
+
+    Attributes:
+        address: The node's address.
+        why: The cause, in words.
+    """
 
     def __init__(self, address: str, why: str) -> None:
         super().__init__(address, why)
@@ -430,18 +506,25 @@ class ConnectionFailed(ActorkitError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"no connection to {self.address}: {self.why}"
+        return f"There is no connection to {self.address}: {_ended(self.why)}"
 
 
 class HandshakeFailed(ConnectionFailed):
-    """The other side is not the one to be talked to: another cluster, protocol version or secret, or no node."""
+    """The peer is not an actorkit node, or it has another cluster, protocol version or secret."""
 
 
 # --------------------------------------------------------------------------------------------------------- cluster
 
 
 class NotJoined(ActorkitError):
-    """A node has not become a member of its cluster: not in time, or because it was declared down."""
+    """A node is not a member of its cluster.
+
+    This release never raises it, because nodes join through the journal. The class remains for programs that catch it.
+
+    Attributes:
+        node: The node's name.
+        why: The cause, in words.
+    """
 
     def __init__(self, node: str, why: str) -> None:
         super().__init__(node, why)
@@ -449,20 +532,27 @@ class NotJoined(ActorkitError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"{self.node} is no member of a cluster: {self.why}; see that its seeds run and can be reached"
+        return (
+            f"Node {self.node} is not a member of the cluster: {_ended(self.why)} Check that it can reach the journal "
+            "and the other nodes."
+        )
 
 
 # ------------------------------------------------------------------------------------------------------ simulations
 
 
 class SimulationError(ActorkitError, RuntimeError):
-    """A simulated run cannot go on. You get it in tests only."""
+    """A simulation cannot continue. Raised only in tests."""
 
 
 class SimulationEscape(SimulationError):
-    """Within a simulation something asked for a real clock, socket, thread, process, file or random number.
+    """Code in a simulation used a real clock, socket, thread, process, file or random source.
 
-    The run would no longer depend on its seed alone. Use the seam that the text names.
+    The run would no longer be deterministic.
+
+    Attributes:
+        what: The call that is not allowed.
+        seam: What to do instead.
     """
 
     def __init__(self, what: str, seam: str) -> None:
@@ -471,27 +561,39 @@ class SimulationEscape(SimulationError):
         self.seam = seam
 
     def __str__(self) -> str:
-        return f"{self.what} leaves the simulation, whose runs depend on their seed alone: {self.seam}"
+        return f"{self.what} is not allowed in a simulation, because a run must depend only on its seed. {self.seam}"
 
 
 class SimulationStuck(SimulationError):
-    """The run waits for something that will never happen, or has not happened within its limits."""
+    """A simulation waits for something that can never happen, or that did not happen within its limits.
+
+    Attributes:
+        why: The cause, in words.
+    """
 
     def __init__(self, why: str, waiting: Sequence[str]) -> None:
         super().__init__(why, waiting)
         self.why = why
         self.waiting = waiting
-        """One line for each task that has not ended: its process, its name, and where it waits."""
+        """One line for each unfinished task: its process, its name, and where it waits."""
 
     def __str__(self) -> str:
-        return "\n    ".join([f"the simulation is stuck: {self.why}", *self.waiting])
+        return "\n    ".join([f"The simulation is stuck: {_ended(self.why)}", *self.waiting])
 
 
 # ---------------------------------------------------------------------------------------------------------- events
 
 
 class EventError(ActorkitError):
-    """An event in the journal cannot be used. It stops its own stream only."""
+    """A stored event cannot be read. Only its own entity is affected.
+
+    Attributes:
+        stream: The entity, as `type/id`.
+        sequence: The event's number within the entity's history.
+        name: The event's stored name.
+        version: The event's stored schema version.
+        why: The cause, in words.
+    """
 
     def __init__(self, stream: str, sequence: int, name: str, version: int, why: str) -> None:
         super().__init__(stream, sequence, name, version, why)
@@ -502,45 +604,55 @@ class EventError(ActorkitError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"event {self.sequence} of {self.stream} ({self.name!r}, version {self.version}): {self.why}"
+        return (
+            f"Cannot read event {self.sequence} of {self.stream} ({self.name!r}, version {self.version}): "
+            f"{_ended(self.why)}"
+        )
 
 
 class UnknownEvent(EventError):
-    """No event class is declared under the stored name."""
+    """No event class has the stored name."""
 
 
 class UnknownEventVersion(EventError):
-    """The event has a version newer than the declared one: a newer program wrote it. Deploy that version."""
+    """A newer version of the program wrote the event. Deploy that version."""
 
 
 class UndecodableEvent(EventError):
-    """The stored bytes do not fit the event's declaration, or an upcaster failed on them."""
+    """The stored data does not match the event class, or an upcaster raised an exception."""
 
 
 # ---------------------------------------------------------------------------------------------------------- journal
 
 
 class JournalError(ActorkitError):
-    """The journal store could not do what was asked."""
+    """A journal operation failed."""
 
 
 class JournalUnavailable(JournalError):
-    """The store cannot be reached or is locked; what was asked was surely not done. Retry."""
+    """The store is unreachable or locked. The operation had no effect, so it is safe to retry."""
 
 
 class AppendUncertain(JournalError):
-    """An append failed or timed out in a way that does not tell whether it is stored.
+    """An append failed or timed out, and may or may not have been stored.
 
-    Raise the shard's epoch before reading: that kills an append which is still on its way.
+    Code that uses a store directly must raise the shard's epoch before it reads, to fence off an append that is still
+    in flight.
     """
 
 
 class JournalFailed(JournalError):
-    """A sync failed: what the store says from now on may not be what is on disk. The process must end."""
+    """Syncing to disk failed, so reads may no longer reflect what is on disk. The process must exit."""
 
 
 class NamespaceMismatch(JournalError):
-    """The store was created with other parameters than this process was started with."""
+    """The journal was created with other parameters than this process uses.
+
+    Attributes:
+        parameter: The parameter that differs, such as the number of shards.
+        stored: The journal's value.
+        given: This process's value.
+    """
 
     def __init__(self, parameter: str, stored: object, given: object) -> None:
         super().__init__(parameter, stored, given)
@@ -550,10 +662,10 @@ class NamespaceMismatch(JournalError):
 
     def __str__(self) -> str:
         return (
-            f"the journal was created with {self.parameter} = {self.stored}, this process was started with "
-            f"{self.given}: start it with {self.stored}, or use another journal"
+            f"The journal was created with {self.parameter} = {self.stored}, but this process was started with "
+            f"{self.given}. Start it with {self.stored}, or use another journal."
         )
 
 
 class JournalCorrupt(JournalError):
-    """The stored data contradicts itself: a gap or a duplicate where there can be none. Never ignored."""
+    """The stored data is inconsistent, for example because an event is missing or duplicated."""

@@ -1,6 +1,6 @@
-"""Errors for HTTP clients: problem details (RFC 9457), for whatever framework answers it.
+"""Converts errors to HTTP problem details (RFC 9457), for any web framework.
 
-A call on an entity ends in one of a few ways, and each has its status here. In a handler of aiohttp::
+In an aiohttp handler::
 
     except ActorkitError as error:
         problem = Problem.of(error)
@@ -35,7 +35,7 @@ __all__ = ["Problem"]
 
 
 class Problem(Exception):
-    """A problem as its client gets it. Handlers may raise it for what they find themselves."""
+    """An HTTP error response in the problem details format. Handlers may also raise it themselves."""
 
     media_type: ClassVar = "application/problem+json"
 
@@ -49,8 +49,16 @@ class Problem(Exception):
         headers: Mapping[str, str] | None = None,
         members: Mapping[str, Any] | None = None,
     ) -> None:
-        """``name`` is for programs, as in ``sold-out``, and ``detail`` for people. ``retryable``: the same request may
-        be sent again as it is. ``members`` are further facts for programs."""
+        """Creates a problem.
+
+        Args:
+            status: The HTTP status.
+            name: A stable name for programs, such as `sold-out`.
+            detail: An explanation for people.
+            retryable: Whether the client may send the same request again.
+            headers: Response headers, such as `Retry-After`.
+            members: Additional members of the JSON body.
+        """
         super().__init__(status, name, detail)
         self.status = status
         self.name = name
@@ -61,23 +69,32 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, error: Exception, *, statuses: Mapping[str, int] | None = None, keyed: bool = False) -> Problem:
-        """Returns the problem for an error that a call has ended with.
+        """Converts the error of a call to a problem.
 
-        ``statuses`` has those of the application's own refusals by their ``code``, where that is not 409. ``keyed``:
-        the request has an idempotency key, so that it may be repeated whatever became of it. The text of an error that
-        nobody has foreseen may hold anything, and is not shown: log it.
+        Args:
+            error: The exception to convert.
+            statuses: HTTP statuses for your own rejections, by `code`. The default status is 409.
+            keyed: Whether the request has an idempotency key, which makes it safe to retry after `OutcomeUnknown`.
+
+        Returns:
+            The problem. An unexpected error becomes status 500 without its message, which might contain secrets, so log
+            it yourself.
         """
         match error:
             case Problem():
                 return error
             case IdempotencyKeyReused():
-                return cls(422, "idempotency-key-reused", "the key came with another request before: take a new one")
+                return cls(
+                    422,
+                    "idempotency-key-reused",
+                    "This idempotency key was already used for a different request. Use a new key.",
+                )
             case InvalidId():
                 return cls(400, "invalid-request", str(error))
             case StepFailed():
                 # Its text quotes the step's last exception, which may contain an internal address or a key.
                 status = (statuses or {}).get(error.code, 502)
-                return cls(status, error.code, "a service that this request depends on has failed")
+                return cls(status, error.code, "A service that this request depends on has failed.")
             case ValueTooLarge():
                 return cls(413, "request-too-large", str(error))
             case Rejected():
@@ -89,16 +106,22 @@ class Problem(Exception):
             case Unavailable() | JournalUnavailable() if not isinstance(error, HandlerFailed | RecoveryFailed):
                 return cls(503, "unavailable", str(error), retryable=True)
             case OutcomeUnknown():
-                advice = "repeat it with the same key" if keyed else "look before you repeat it"
-                return cls(504, "outcome-unknown", f"it is not known whether it was done: {advice}", retryable=keyed)
+                advice = (
+                    "Retry it with the same idempotency key."
+                    if keyed
+                    else "Check the current state before you retry it."
+                )
+                return cls(
+                    504, "outcome-unknown", f"It is unknown whether the request was executed. {advice}", retryable=keyed
+                )
             case _:
-                return cls(500, "internal-error", "the request ran into a defect of the service, and was not executed")
+                return cls(500, "internal-error", "The request was not executed because of an internal error.")
 
     def __str__(self) -> str:
         return f"{self.name}: {self.detail}"
 
     def json(self) -> bytes:
-        """The body of the answer, whose content type is ``media_type``."""
+        """Returns the response body. Its content type is `media_type`."""
         said = {
             "type": f"/problems/{self.name}",
             "title": _title(self.name),

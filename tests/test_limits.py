@@ -89,7 +89,8 @@ async def test_large_replies_of_a_thousand_queries_are_overloaded_where_they_do_
     broken = connections_broken(systems)
     answers = await outcomes([scribes[number % 4].read(LARGE) for number in range(1_000)])
     assert {type(answer) for answer in answers} == {str, Overloaded}
-    assert "in bytes, is full (8388608)" in str(next(answer for answer in answers if isinstance(answer, Overloaded)))
+    full = next(answer for answer in answers if isinstance(answer, Overloaded))
+    assert (full.setting, full.limit) == ("RemotingSettings.outbox_max_bytes", 8 << 20)
     # The way is free again, and nobody has lost sight of anybody.
     assert len(await scribes[0].read(LARGE)) == LARGE
     assert connections_broken(systems) == broken
@@ -119,7 +120,7 @@ async def test_calls_that_find_no_room_on_their_way_are_overloaded_with_the_boun
     assert 0 < taken < 100
     refused = [answer for answer in answers if answer != LARGE]
     assert {type(answer) for answer in refused} == {Overloaded}
-    assert "in bytes, is full (16777216)" in str(refused[0])
+    assert (refused[0].setting, refused[0].limit) == ("RemotingSettings.outbox_max_bytes", 16 << 20)
     assert await scribe.written() == taken
 
 

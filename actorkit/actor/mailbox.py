@@ -29,9 +29,10 @@ NOTHING: Final = object()
 
 
 class StashFull(Overloaded):
-    """The actor has put aside as many messages as it may; this one was not handled.
+    """The actor's stash is full (`ActorSettings.stash_max`), so the message was not stashed.
 
-    Let it pass out of the handler: the asker gets it, a told message becomes a dead letter, and the actor goes on.
+    Let the error propagate from the handler. A caller of `ask` receives it, any other message becomes a dead letter,
+    and the actor continues.
     """
 
 
@@ -105,7 +106,12 @@ class Mailbox:
             self._drop_expired()
             if len(self.items) < self.capacity:
                 return None
-        return Overloaded(f"the mailbox of {self.path}", limit=self.capacity)
+        return self._full()
+
+    def _full(self) -> Overloaded:
+        is_default = self.capacity == self._settings.mailbox_max
+        setting = "ActorSettings.mailbox_max" if is_default else "spawn(mailbox=...)"
+        return Overloaded(f"the mailbox of {self.path}", limit=self.capacity, setting=setting)
 
     def put(self, item: object) -> None:
         """Take an item in, whether or not there is room: timers go beyond the bound, at most one for each."""
@@ -123,7 +129,8 @@ class Mailbox:
             self.bury(message, Reason.STOPPED)
             raise ActorStopped(self.path)
         if len(self._line) >= self._settings.senders_max:
-            raise Overloaded(f"the line of senders to {self.path}", limit=self._settings.senders_max)
+            what = f"the queue of senders to {self.path}"
+            raise Overloaded(what, limit=self._settings.senders_max, setting="ActorSettings.senders_max")
         admitted: asyncio.Future[bool] = self.loop.create_future()
         self._line[admitted] = message
         try:
@@ -132,7 +139,7 @@ class Mailbox:
         except TimeoutError:
             # It may have been let in at the very last moment.
             if admitted.cancelled():
-                raise Overloaded(f"the mailbox of {self.path}", limit=self.capacity) from None
+                raise self._full() from None
         finally:
             self._line.pop(admitted, None)
         if not admitted.result():
@@ -198,7 +205,9 @@ class Mailbox:
     def stash(self, item: Any) -> None:
         """Put an item aside that was taken. Raises ``StashFull``."""
         if len(self._stash) >= self._settings.stash_max:
-            raise StashFull(f"the stash of {self.path}", limit=self._settings.stash_max)
+            raise StashFull(
+                f"the stash of {self.path}", limit=self._settings.stash_max, setting="ActorSettings.stash_max"
+            )
         if type(item) is Ask:
             item.running = False
         if self.closed:

@@ -1,4 +1,4 @@
-"""The settings of the actor runtime. Each says its unit, its default and what it costs."""
+"""Settings of plain actors."""
 
 from __future__ import annotations
 
@@ -11,30 +11,34 @@ __all__ = ["ActorSettings"]
 
 @dataclass(frozen=True, slots=True)
 class ActorSettings:
-    """One set per runtime. All of them are bounds, so none may be unlimited except ``handler_limit_s``."""
+    """Limits for plain actors. Only `handler_limit_s` can be unlimited."""
 
     mailbox_max: int = 1_000
-    """Messages waiting for one actor. Memory: mailbox_max * message size for each overloaded actor. Higher values hide
-    overload behind waiting time: a full mailbox takes mailbox_max * handling time to drain."""
+    """The maximum number of messages that wait for one actor. A higher value uses more memory and turns overload into
+    latency: a full mailbox takes `mailbox_max` times the handling time to drain.
+    """
 
     stash_max: int = 1_000
-    """Messages that one actor has put aside."""
+    """The maximum number of messages that one actor can stash."""
 
     timers_max: int = 1_000
-    """Named timers of one actor. A fired timer may stand in the mailbox beyond ``mailbox_max``."""
+    """The maximum number of named timers of one actor. A timer's message enters even a full mailbox."""
 
     senders_max: int = 1_000
-    """Senders that wait for room in one mailbox at once; the next ``send`` is refused."""
+    """The maximum number of senders that wait for room in one mailbox. A further `send` raises `Overloaded`."""
 
     turn_messages: int = 64
-    """Messages that one actor handles before the loop serves others. Higher: less overhead, later everybody else."""
+    """The number of messages that one actor handles before it yields to the event loop. A higher value lowers the
+    overhead and delays other actors.
+    """
 
     handler_limit_s: float | None = None
-    """The time that an ``async`` handler may run before it is cancelled and counts as failed. A handler that suppresses
-    its cancellation goes on, and its actor waits for it. Plain handlers cannot be interrupted."""
+    """The time after which an `async` handler is cancelled and counts as failed, or `None` for no limit. If the handler
+    suppresses the cancellation, its actor waits for it. Synchronous handlers cannot be interrupted.
+    """
 
     dead_letters_kept: int = 128
-    """The newest dead letters kept for looking at, with their messages."""
+    """The number of recent dead letters that are kept for inspection, with their messages."""
 
     supervision: SupervisionStrategy = field(default_factory=SupervisionStrategy)
-    """The strategy for failures of top-level actors, which have no parent of the application's own."""
+    """The supervision strategy for top-level actors."""

@@ -104,7 +104,7 @@ class Timers:
 
     def _start(self, name: str, delay_s: float, interval_s: float | None, message: Any) -> None:
         if name not in self._active and len(self._active) >= self._limit:
-            raise Overloaded(f"the timer table of {self._owner}", limit=self._limit)
+            raise Overloaded(f"the timer table of {self._owner}", limit=self._limit, setting="ActorSettings.timers_max")
         if self._closed:
             # Something that the actor has left behind still tries.
             return

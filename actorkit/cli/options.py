@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -15,7 +15,13 @@ _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORE
 _DURATION_MAX: Final = timedelta(days=50 * 365)
 
 
-class Duration(click.ParamType):
+if TYPE_CHECKING:
+    _ParamType = click.ParamType[timedelta]
+else:  # The class is not generic in click 8.2.
+    _ParamType = click.ParamType
+
+
+class Duration(_ParamType):
     """Converts a number with a unit, such as `90s`, `15m`, `12h` or `30d`, to a `timedelta` of at most 50 years."""
 
     name = "duration"

@@ -8,20 +8,24 @@ __all__ = ["ClusterSettings"]
 
 
 class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
-    """Settings that decide how soon nodes notice that one is gone. All nodes have the same."""
+    """Settings for failure detection. Use the same values on all nodes."""
 
     lease_s: float = 3.0
-    """A node that has not announced itself for so long is gone, and others take its shards. Shorter: quicker take-over
-    after a crash, and less patience with a process that pauses."""
+    """The time without a heartbeat after which a node counts as failed and other nodes take its shards. A shorter lease
+    gives faster fail-over and tolerates shorter process pauses.
+    """
 
     announce_s: float = 1.0
-    """The interval between a node's announcements in the store; at most a third of ``lease_s``, so that two may fail.
-    One small write each time."""
+    """The interval between a node's heartbeats, each a small write to the journal. At most a third of `lease_s`, so
+    that two heartbeats may fail.
+    """
 
     clock_rate_error: float = 0.05
-    """The fraction by which our clock may run faster or slower than others: an owner counts its lease as that much
-    shorter."""
+    """The fraction by which the clocks of two nodes may differ in speed. An owner shortens its own lease by this
+    fraction.
+    """
 
     patience_s: float = 1.5
-    """The time given to two nodes that both reach the store, but not each other, before one of them has to go. Longer:
-    short interruptions move no shards, and calls between these two wait for longer."""
+    """How long two nodes may reach the journal but not each other before one of them must leave. With a longer time,
+    short network interruptions move no shards, but calls between the two nodes wait longer.
+    """

@@ -97,6 +97,13 @@ class GroupCommit:
         """The number of appends that wait for the next commits."""
         return len(self._queue)
 
+    def full(self) -> Overloaded:
+        """Returns the error for an append that finds no room in the queue."""
+        what, settings = "the journal's write queue", self._settings
+        if len(self._queue) >= settings.queue_max_appends:
+            return Overloaded(what, limit=settings.queue_max_appends, setting="WriterSettings.queue_max_appends")
+        return Overloaded(what, limit=settings.queue_max_bytes, setting="WriterSettings.queue_max_bytes")
+
     def submit(self, append: Append, settled: Settled) -> None:
         """Queues an append; ``settled`` is called exactly once, in a later turn of the loop.
 
@@ -109,10 +116,8 @@ class GroupCommit:
             raise self._stopped.with_traceback(None)
         own_bytes, settings = append_bytes(append), self._settings
         queued, size_bytes = len(self._queue) + 1, self._queue_bytes + own_bytes
-        if queued > settings.queue_max_appends:
-            raise Overloaded("the journal writer's queue of appends", limit=settings.queue_max_appends)
-        if size_bytes > settings.queue_max_bytes and queued > 1:
-            raise Overloaded("the journal writer's queue of bytes", limit=settings.queue_max_bytes)
+        if queued > settings.queue_max_appends or (size_bytes > settings.queue_max_bytes and queued > 1):
+            raise self.full()
         self._queue.append(append)
         self._queue_settled.append(settled)
         self._queue_sizes.append(own_bytes)

@@ -176,7 +176,8 @@ class Relay:
         """Raises ``Overloaded`` where too many messages wait between these streams; the shard is the sender's."""
         limit = self._settings.lane_max_messages
         if self._waiting.get(shard, {}).get((sender, receiver), 0) >= limit:
-            raise Overloaded(f"what {sender} has sent to {receiver}", limit=limit)
+            what = f"the outbox from {sender} to {receiver}"
+            raise Overloaded(what, limit=limit, setting="ShardingSettings.lane_max_messages")
 
     def _due(self, shard: int, at_us: int) -> None:
         # Of a shard that has not been looked at, anything may be due already.

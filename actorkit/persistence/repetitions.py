@@ -214,8 +214,10 @@ class Repetitions:
             # The count in memory may be too high, since keys that only the store has grow old unseen.
             keys.count = await store.count_keys(self._stream, since_us=since_us)
             if keys.count >= settings.keys_max:
-                what = f"the memory of idempotency keys of {self._stream}"
-                raise Overloaded(what, limit=settings.keys_max, retry_after_s=60)
+                what = f"the idempotency key table of {self._stream}"
+                raise Overloaded(
+                    what, limit=settings.keys_max, retry_after_s=60, setting="PersistenceSettings.keys_max"
+                )
         return None
 
     async def _load_keys(self, since_us: int) -> KeyMemory:

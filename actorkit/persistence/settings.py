@@ -8,61 +8,72 @@ __all__ = ["PersistenceSettings"]
 
 
 class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True):
-    """Settings of persistent actors. Every limit has a reason; raise one only with the memory that it costs."""
+    """Settings of entities: deadlines, recovery, snapshots and idempotency keys. Higher limits use more memory."""
 
     deadline_default_s: float = 5.0
-    """The deadline of a call that gives none."""
+    """The deadline of a call that does not set one."""
 
     calls_max: int = 50_000
-    """Calls of one entity that wait for the journal: to be handled, or to be answered. One more is answered
-    ``Overloaded``. About 1 KiB each."""
+    """The maximum number of calls to one entity that wait to be handled or for their commit, at about 1 KiB each.
+    Further calls get `Overloaded`.
+    """
 
     answers_max_bytes: int = 64 << 20
-    """Answers of queries of all entities that cannot leave yet, since they rest on events that are not stored. One
-    more is answered ``Overloaded``."""
+    """The maximum total size of query replies that wait until the events they reflect are committed. Further queries
+    get `Overloaded`.
+    """
 
     openings_max: int = 512
-    """Entities that come into memory with one read of the journal, where their streams are short. More: more of them a
-    second, and longer turns of the loop."""
+    """The maximum number of entities with short histories that are activated by one journal read. A higher value
+    activates more entities per second and blocks the event loop for longer.
+    """
 
     recoveries_max: int = 64
-    """Entities with longer streams that rebuild their state at the same time; the others wait. More: faster after a
-    start, with more memory and less left for the entities that are up."""
+    """The maximum number of entities with long histories that recover concurrently. A higher value speeds up a restart,
+    but uses more memory and slows down active entities.
+    """
 
     recovery_page_events: int = 5_000
-    """Events that recovery reads at once; between pages other work runs."""
+    """The number of events that recovery reads at once. Other work runs between pages."""
 
     clocks_differ_max_s: float = 60.0
-    """A command that the framework sends again is looked for among the entity's events from so long before its caller
-    had begun it: more than clocks go wrong meanwhile. A jump of a clock counts as a second, however far it goes."""
+    """The allowance for clock skew. When actorkit resends a command, it searches the entity's events for an earlier
+    attempt, starting this long before the call began. A clock jump of any size counts as one second.
+    """
 
     snapshot_every_events: int = 1_000
-    """A snapshot is taken after this many events (more where the state is large, since a snapshot's cost grows with it:
-    at least its size in bytes / 100). Fewer: quicker recovery for more writing; 0: none."""
+    """The number of events between snapshots, or 0 for no snapshots. For a large state the interval is at least its
+    size in bytes divided by 100. A smaller value gives faster recovery and more writes.
+    """
 
     snapshot_after_recovery_s: float = 0.5
-    """A recovery that took longer is followed by a snapshot, so that the next one is quicker."""
+    """A recovery that takes longer than this is followed by a snapshot."""
 
     snapshots_keep: int = 2
-    """Snapshots of one entity that are kept; the older ones stand in where the newest turns out corrupt."""
+    """The number of snapshots kept per entity. An older one is used if the newest is corrupt."""
 
     snapshots_max_waiting: int = 256
-    """Snapshots that wait to be stored; beyond that the oldest waiting one is dropped, since all are expendable."""
+    """The maximum number of snapshots that wait to be stored. Beyond it, the oldest is dropped, which loses no data."""
 
     keys_window_s: float = 26 * 3600
-    """The time for which an idempotency key is remembered, by event time: the promised 24 h and a margin of 2 h."""
+    """How long an idempotency key is remembered, by event time. The default is the guaranteed 24 hours plus a margin of
+    2 hours.
+    """
 
     keys_max: int = 100_000
-    """Keys that one entity remembers; beyond that new ones are answered ``Overloaded`` rather than old ones
-    forgotten."""
+    """The maximum number of idempotency keys that one entity remembers. At the limit, calls with new keys get
+    `Overloaded`. No key is forgotten early.
+    """
 
     keys_in_memory: int = 4_096
-    """Newest keys of one entity that are held in memory; older ones are looked up in the store, one read for each new
-    key. About 300 bytes each, and the outcome."""
+    """The number of an entity's newest keys that are cached, at about 300 bytes each plus the reply. An entity with
+    more keys needs one journal read for each new key.
+    """
 
     keys_in_memory_max_bytes: int = 4 << 20
-    """Size of the outcomes that one entity holds in memory for its keys; as above."""
+    """The maximum size of the replies that one entity caches for its keys. Older ones are read from the journal."""
 
     keys_of_all_max_bytes: int = 128 << 20
-    """The same for all entities together, keys included. Beyond that an entity with a new key keeps only those in
-    memory that are not stored yet."""
+    """The maximum size of the cached keys and replies of all entities. Beyond it, an entity that gets a new key caches
+    only the keys that are not committed yet.
+    """

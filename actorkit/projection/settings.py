@@ -11,7 +11,9 @@ class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of ``Projections``."""
 
     events_max: int = 2_000
-    """Events in one transaction. More means fewer transactions, and rows that are locked for longer."""
+    """The maximum number of events in one transaction. A higher value needs fewer transactions and locks rows for
+    longer.
+    """
 
     poll_s: float = 0.02
     """The interval between checks for new events."""

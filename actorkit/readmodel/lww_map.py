@@ -21,14 +21,14 @@ from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.index import Entry, Found, Indexes
+from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import sequence_of, stamp_of
 
 __all__ = ["Entry", "LwwMap"]
 
 V = TypeVar("V")
 
-_WAITING_MAX: Final = 10_000
-_SUBSCRIBERS_MAX: Final = 1_000
+_DEFAULTS: Final = ReadModelSettings()
 
 
 class LwwMap(Generic[V]):
@@ -39,8 +39,8 @@ class LwwMap(Generic[V]):
         *,
         view_version: int = 1,
         indexed: Declared = NOTHING_INDEXED,
-        waiting_max: int = _WAITING_MAX,
-        subscribers_max: int = _SUBSCRIBERS_MAX,
+        waiting_max: int = _DEFAULTS.waiting_max,
+        subscribers_max: int = _DEFAULTS.subscribers_max,
     ) -> None:
         """``waiting_max``: who may wait for versions at once; ``subscribers_max``: who may follow the changes."""
         self.view_version = view_version
@@ -119,7 +119,8 @@ class LwwMap(Generic[V]):
     def subscribe(self) -> ChangeLog:
         """The log of all changes, which begins with the first subscriber. Raises ``Overloaded``."""
         if self._subscribers >= self._subscribers_max:
-            raise Overloaded("the line of those who follow the changes of a view", limit=self._subscribers_max)
+            what = "the view's list of subscribers"
+            raise Overloaded(what, limit=self._subscribers_max, setting="ReadModelSettings.subscribers_max")
         self._subscribers += 1
         if self._log is None:
             self._log = ChangeLog()
@@ -147,7 +148,8 @@ class LwwMap(Generic[V]):
             reached()
             return
         if self._waiting_count >= self._waiting_max:
-            raise Overloaded("the line of those who wait for a view", limit=self._waiting_max)
+            what = "the view's queue of callers that wait for a version"
+            raise Overloaded(what, limit=self._waiting_max, setting="ReadModelSettings.waiting_max")
         waiting = self._waiting.setdefault(key, {})
         self._waiting_count += reached not in waiting
         waiting[reached] = version

@@ -50,7 +50,7 @@ class ReadModel:
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self.counters = ReadModelCounters()
-        self._tables = Tables(self.counters)
+        self._tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
         """The exchange of values with other nodes; for experts."""

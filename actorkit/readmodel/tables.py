@@ -15,6 +15,7 @@ import msgspec
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published
 from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import STAMP_BYTES, stamp_in, view_version_of
 
 __all__ = ["ReadModelCounters", "Tables", "ViewTable"]
@@ -51,7 +52,8 @@ class ViewTable(NamedTuple):
 class Tables:
     """All published methods that this process knows."""
 
-    def __init__(self, counters: ReadModelCounters) -> None:
+    def __init__(self, counters: ReadModelCounters, settings: ReadModelSettings | None = None) -> None:
+        self._settings = settings or ReadModelSettings()
         self._counters = counters
         self._by_prefix: dict[str, ViewTable] = {}
 
@@ -59,7 +61,12 @@ class Tables:
         """Keeps what the type publishes from now on."""
         for name, view in entity_type.published.items():
             prefix = f"{entity_type.name}/{name}/"
-            values: LwwMap[Any] = LwwMap(view_version=view.version, indexed=view.indexed)
+            values: LwwMap[Any] = LwwMap(
+                view_version=view.version,
+                indexed=view.indexed,
+                waiting_max=self._settings.waiting_max,
+                subscribers_max=self._settings.subscribers_max,
+            )
             self._by_prefix.setdefault(prefix, ViewTable(view, values, prefix))
 
     @property

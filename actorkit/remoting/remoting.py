@@ -109,8 +109,10 @@ class Remoting:
         """Returns the error for a message that has just found no room: which bound was reached."""
         settings, route = self.settings, self._peering.routes.get(address)
         if route is not None and len(route.outbox) >= settings.outbox_max_messages * fill:
-            return Overloaded(f"what waits for {address}, in messages,", limit=int(settings.outbox_max_messages * fill))
-        return Overloaded(f"what waits for {address}, in bytes,", limit=int(settings.outbox_max_bytes * fill))
+            limit, setting = settings.outbox_max_messages, "RemotingSettings.outbox_max_messages"
+        else:
+            limit, setting = settings.outbox_max_bytes, "RemotingSettings.outbox_max_bytes"
+        return Overloaded(f"the send buffer for {address}", limit=int(limit * fill), setting=setting)
 
     def connected(self, address: str) -> Peer | None:
         """The peer connected at an address, if any."""

@@ -10,62 +10,64 @@ __all__ = ["RemotingSettings"]
 
 
 class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Connections between nodes: how much they hold, how long they wait, whom they let in."""
+    """Buffers, timeouts and admission limits for connections between nodes."""
 
     wire: WireSettings = WireSettings()
-    """Sizes of messages and frames."""
+    """Size limits for messages and frames."""
 
     heartbeat_s: float = 1.0
-    """A connection on which nothing was sent for this long carries a heartbeat. Shorter: a dead one is noticed sooner,
-    for one frame of 28 bytes per connection and interval."""
+    """The idle time after which a heartbeat of 28 bytes is sent on a connection."""
 
     idle_timeout_s: float = 3.0
-    """A connection on which nothing came for this long counts as broken: three heartbeats, and as long as a lease
-    lasts by default. Shorter breaks connections of nodes that only paused; a process that is killed closes its
-    connections at once, whatever stands here."""
+    """The time without incoming data after which a connection counts as broken. A shorter time also disconnects nodes
+    that have only paused. The connections of a killed process close at once regardless.
+    """
 
     stalled_max_s: float = 10.0
-    """A peer that takes nothing for this long, while something is to be sent to it, is disconnected, even though it is
-    heard of: whatever waits for it is of no use any more."""
+    """The time after which a peer that accepts no data is disconnected, even if it still sends heartbeats."""
 
     connect_timeout_s: float = 3.0
-    """The time limit for reaching a listening socket."""
+    """The time limit for opening a connection."""
 
     handshake_timeout_s: float = 3.0
-    """The time limit for a handshake; on the listening side from the first byte, or the lack of one, on."""
+    """The time limit for a handshake. On the listening side it also applies to a peer that sends nothing."""
 
     backoff_min_s: float = 0.05
-    """The wait after the first failed attempt; each further one doubles it. While waiting, nothing is accepted for that
-    peer."""
+    """The wait after the first failed connection attempt. It doubles with each failure. During the wait, no messages
+    are accepted for that peer.
+    """
 
     backoff_max_s: float = 1.0
-    """The longest wait between attempts, less a random part of up to a half, so that nodes do not knock in step. A
-    connection that has lasted this long makes the next wait the shortest one again."""
+    """The longest wait between connection attempts. Jitter shortens each wait by up to half. A connection that lasts
+    this long resets the backoff.
+    """
 
     outbox_max_messages: int = 10_000
-    """Messages that wait for one peer, because its connection is being made or does not take more. One more is not
-    accepted."""
+    """The maximum number of messages that wait to be sent to one peer. Further calls get `Overloaded`."""
 
     outbox_max_bytes: int = 16 << 20
-    """The same in bytes: what one slow peer may cost in memory. Large replies of queries take half of it; those of
-    commands, which have been executed, up to four times as much."""
+    """The maximum size of the messages that wait to be sent to one peer. Large query replies may use half of it.
+    Replies to commands, which have already been executed, may use four times as much.
+    """
 
     link_buffer_bytes: int = 1 << 18
-    """Bytes handed to a connection and not yet taken by the operating system, beyond which further ones stay in the
-    outbox. Larger hides a slow peer for longer."""
+    """The size of a connection's write buffer. When it is full, messages wait in the peer's send buffer. A larger value
+    hides a slow peer for longer.
+    """
 
     peers_max: int = 1_000
-    """Addresses that are kept in mind at once; those not connected and with nothing to send are forgotten first."""
+    """The maximum number of peer addresses that a node tracks. Idle, disconnected peers are forgotten first."""
 
     connections_max: int = 2_000
-    """Connections that others have made to us, over all; the next one is closed."""
+    """The maximum number of incoming connections. Further ones are closed."""
 
     unauthenticated_max: int = 64
-    """Connections whose handshake is not over. One more closes the oldest of them, so that silent strangers cannot
-    keep members out, whose handshakes take milliseconds."""
+    """The maximum number of connections with an unfinished handshake. A further one closes the oldest, so that silent
+    clients cannot lock out real nodes.
+    """
 
     connect_rate_per_s: float = 50.0
-    """New connections per second from one host, in the long run; those beyond are closed at once."""
+    """The sustained rate of new connections allowed from one host. Connections beyond it are closed at once."""
 
     connect_burst: int = 200
     """New connections that one host may make at once."""

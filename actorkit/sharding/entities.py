@@ -109,7 +109,8 @@ class Entities:
         elif len(entity.waiting) < self._services.settings.calls_max:
             entity.waiting.append(call)
         else:
-            call.fail(Overloaded(f"what waits for {entity.pid}", limit=len(entity.waiting)))
+            what = f"the call queue of {entity.pid}"
+            call.fail(Overloaded(what, limit=len(entity.waiting), setting="PersistenceSettings.calls_max"))
 
     def deliver(self, shard: Shard, call: Call[Any]) -> None:
         """Hands a call to its entity, or queues it until that has come into memory."""
@@ -123,7 +124,8 @@ class Entities:
     def _shed(self, calls: list[Call[Any]]) -> None:
         limit = self._settings.buffer_max_calls
         for call in calls:
-            call.fail(Overloaded(f"what waits to come into memory on {self._name}", limit=limit))
+            what = f"the activation queue of node {self._name}"
+            call.fail(Overloaded(what, limit=limit, setting="ShardingSettings.buffer_max_calls"))
 
     def go_on(self) -> None:
         """Schedules bringing in the entities that wait; those of one turn of the loop come together."""
@@ -140,8 +142,9 @@ class Entities:
             if self._too_many:
                 self._shrink(_LOOKS)
             if len(self.here) >= (bound := 2 * self._settings.entities_max):
+                what = f"the table of active entities on node {self._name}"
                 for call in calls:
-                    call.fail(Overloaded(f"the memory for entities of {self._name}", limit=bound))
+                    call.fail(Overloaded(what, limit=bound, setting="ShardingSettings.entities_max"))
             elif (entity := self._activate(calls[0].pid, shard, deque(calls))) is not None:
                 crowd.append(entity)
         if crowd:

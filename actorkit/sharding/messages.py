@@ -91,6 +91,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     target: str = ""
     """The name of what was called, or of what was full; of a refusal its code."""
     why: str = ""
+    """The cause; for an overload, the setting that raises the limit."""
     limit: int = 0
     retry_after_s: float = 0.0
     details: bytes = b""
@@ -102,7 +103,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
         if known is not None:
             return known(self.target, self.why)
         if self.kind == _OVERLOADED:
-            return Overloaded(self.target, limit=self.limit, retry_after_s=self.retry_after_s)
+            return Overloaded(self.target, limit=self.limit, retry_after_s=self.retry_after_s, setting=self.why)
         if self.kind == _REJECTED:
             try:
                 refusal = decode_outcome(self.details).rejection()
@@ -167,7 +168,9 @@ def failure_of(error: BaseException, target: str) -> Failure:
         except (TypeError, ValueError, OverflowError, RecursionError) as unfit:
             return Failure(_NAMES[HandlerFailed], target, _text(f"its refusal {error.code!r} cannot travel: {unfit}"))
     if isinstance(error, Overloaded):
-        return Failure(_OVERLOADED, _text(error.what), limit=error.limit, retry_after_s=error.retry_after_s)
+        return Failure(
+            _OVERLOADED, _text(error.what), _text(error.setting), limit=error.limit, retry_after_s=error.retry_after_s
+        )
     if isinstance(error, Unavailable | OutcomeUnknown):
         kind = next(_NAMES[cls] for cls in type(error).__mro__ if cls in _NAMES)
         return Failure(kind, _text(error.target), _text(error.why))

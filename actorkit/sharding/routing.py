@@ -96,10 +96,12 @@ class Routing:
         if shard.direct and not shard.out:
             self._effects.append(Dispatch(call, shard))
         elif len(shard.waiting) >= settings.buffer_max_calls:
-            full = Overloaded(f"the buffer of shard {shard.number}", limit=settings.buffer_max_calls)
+            what = f"the call buffer of shard {shard.number}"
+            full = Overloaded(what, limit=settings.buffer_max_calls, setting="ShardingSettings.buffer_max_calls")
             self._effects.append(Shed(call, full))
         elif self.waiting + self.out >= settings.calls_max:
-            full = Overloaded("what waits for shards and other nodes", limit=settings.calls_max)
+            what = "the queue of calls that wait for shards or other nodes"
+            full = Overloaded(what, limit=settings.calls_max, setting="ShardingSettings.calls_max")
             self._effects.append(Shed(call, full))
         else:
             self._wait(shard, [call])

@@ -92,7 +92,7 @@ def application(
             if stage() is Stage.STARTING and request.path != "/health/live":
                 raise Problem(503, "unavailable", "the node is starting", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
-                raise Overloaded("the number of requests in progress", limit=REQUESTS_MAX)
+                raise Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
             response = await handler(request)
         except ConnectionError:
             raise  # the client has hung up while it was sending: there is nobody to answer

@@ -38,7 +38,7 @@ async def changes(request: web.Request, system: ActorSystem) -> web.StreamRespon
     wanted = parse_query(request.query).filter()
     streams = request.app[STREAMS]
     if len(streams) >= STREAMS_MAX:
-        raise Overloaded("the number of streams", limit=STREAMS_MAX, retry_after_s=5.0)
+        raise Overloaded("the table of open streams", limit=STREAMS_MAX, retry_after_s=5.0, setting="STREAMS_MAX")
     # What a position means depends on the process and on the filter.
     origin = f"{system.node}/{wanted.digest()}"
     known, _, position = request.headers.get("Last-Event-ID", "").rpartition("/")

@@ -176,12 +176,14 @@ async def test_a_full_queue_is_overloaded(journal: HeldJournal) -> None:
     got: list[Outcome] = []
     writer.submit(one(0), got.append)
     writer.submit(one(1), got.append)
-    with pytest.raises(Overloaded):
+    with pytest.raises(Overloaded) as full:
         writer.submit(one(2), got.append)
+    assert (full.value.setting, full.value.limit) == ("WriterSettings.queue_max_appends", 2)
     await turns()
     writer.submit(one(2, size_bytes=15), got.append)
-    with pytest.raises(Overloaded):
+    with pytest.raises(Overloaded) as full:
         writer.submit(one(3, size_bytes=6), got.append)
+    assert (full.value.setting, full.value.limit) == ("WriterSettings.queue_max_bytes", 20)
     journal.gates[0].set_result(None)
     await turns()
     journal.gates[1].set_result(None)

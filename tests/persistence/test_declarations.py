@@ -393,7 +393,7 @@ def test_an_event_version_below_one_is_refused() -> None:
 
 
 def test_two_refusals_of_one_code_are_refused() -> None:
-    with pytest.raises(DeclarationError, match="is taken by"):
+    with pytest.raises(DeclarationError, match="tests.broke"):
 
         class Copy(Rejected, code="tests.broke"):
             pass

@@ -209,7 +209,8 @@ async def test_what_is_urgent_does_not_wait_behind_megabytes_and_has_room_where_
     large = "x" * 500_000
     accepted = [a.say(b, number, large) for number in range(1, 21)]
     assert not all(accepted)
-    assert "in bytes, is full (8388608)" in str(a.remoting.full(b.address))
+    full = a.remoting.full(b.address)
+    assert (full.setting, full.limit) == ("RemotingSettings.outbox_max_bytes", 8 << 20)
     with loop.inside(a.process):
         assert a.remoting.send(b.address, Note(100), urgent=True)
         # What its receiver waits for is taken in any case, in its order.

@@ -52,7 +52,7 @@ ERRORS: st.SearchStrategy[CallError] = st.one_of(
         st.sampled_from([IdempotencyKeyReused, RunCancelled, RunTerminated, StepFailed]),
         TEXT,
     ),
-    st.builds(lambda what, n, s: Overloaded(what, limit=n, retry_after_s=s), TEXT, COUNT, st.floats(0, 1e6)),
+    st.builds(Overloaded, TEXT, limit=COUNT, retry_after_s=st.floats(0, 1e6), setting=TEXT),
     st.builds(
         lambda cls, target, why: cls(target, why),
         st.sampled_from([Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown]),

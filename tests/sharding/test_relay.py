@@ -356,8 +356,9 @@ async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(
     for number in range(5):
         await a.tell("b", [f"{number}"])
         await turns()
-    with pytest.raises(Overloaded, match=r"what courier.parrot/a has sent to courier.parrot/b is full \(5\)"):
+    with pytest.raises(Overloaded, match=r"courier.parrot/a.*courier.parrot/b") as full:
         await a.tell("b", ["one more"])
+    assert (full.value.setting, full.value.limit) == ("ShardingSettings.lane_max_messages", 5)
     await a.tell("c", ["1"])
     await system.get(Parrot, "c").tell("b", ["1"])
     Parrot.deaf.clear()

@@ -226,7 +226,7 @@ async def test_two_worlds(actor_system, simulated_cluster):
             "E  *AssertionError: the test has left behind:",
             "*- a task: forgotten waits at *",
             "*- an exception that nobody handled: ZeroDivisionError('division by zero')",
-            "E  *SimulationStuck: the simulation is stuck: nothing is scheduled any more, and the run has not ended",
+            "E  *SimulationStuck: *nothing is scheduled*",
             "E  *LookupError: mine",
         ]
     )

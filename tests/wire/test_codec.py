@@ -169,7 +169,7 @@ def test_what_is_not_declared_is_dropped_and_the_rest_of_its_batch_is_not() -> N
     assert messages == [Small(), Order(2**63, b"", {"a": "b"}, []), Small()]
     assert [type(error) for error in errors] == [UnknownMessage, *[UndecodableMessage] * 5]
     assert "actorkit._util.clock.SystemClock" in str(errors[0])
-    assert str(errors[1]).startswith("a message 'order' does not fit its declaration: ")
+    assert errors[1].tag == "order"
     assert "$[1]" in str(errors[1])
 
 

@@ -114,6 +114,7 @@ class Door:
                 request.number,
                 error="Overloaded",
                 target=full.what,
+                why=full.setting,
                 limit=full.limit,
                 retry_after_s=full.retry_after_s,
             )
@@ -229,7 +230,9 @@ class Client:
         future = waiting.future
         if answer.error:
             if answer.error == "Overloaded":
-                full = Overloaded(answer.target, limit=answer.limit, retry_after_s=answer.retry_after_s)
+                full = Overloaded(
+                    answer.target, limit=answer.limit, retry_after_s=answer.retry_after_s, setting=answer.why
+                )
                 future.set_exception(full)
             else:
                 future.set_exception(_ERRORS.get(answer.error, Unavailable)(answer.target, answer.why))
