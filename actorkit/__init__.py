@@ -40,6 +40,7 @@ from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
 from actorkit.workflow.declaration import Workflow, workflow
+from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run, current_run, in_workflow
@@ -53,12 +54,14 @@ __all__ = [
     "ActorSystem",
     "ActorkitError",
     "CallError",
+    "Dependency",
     "Event",
     "HandlerFailed",
     "IdempotencyKeyReused",
     "Member",
     "OutcomeUnknown",
     "Overloaded",
+    "Override",
     "Part",
     "Past",
     "PersistentActor",
@@ -80,9 +83,11 @@ __all__ = [
     "by_window",
     "command",
     "current_run",
+    "dependency",
     "downcasts",
     "field",
     "in_workflow",
+    "inject",
     "publish",
     "published",
     "query",

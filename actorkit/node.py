@@ -51,6 +51,7 @@ from actorkit.remoting.transport import Transport
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.dependencies import Override, overrides_by_dependency
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.listing import RunListing
@@ -104,6 +105,8 @@ class ActorSystem:
     whose published values are to be there from the start. ``on_fatal`` is called when the store failed in a way after
     which the process must not go on; it ends the process unless given otherwise.
 
+    ``dependencies`` replaces dependencies of steps in this system, as in ``[http.override(client)]``.
+
     ``owns=False`` is for programs that only ask: a job, a web worker. ``listen`` is where the other nodes reach this
     one, ``host:port``: a free port of the address by which it reaches the store, unless given; ``advertise`` where they
     reach it if that is another address than it can listen on. Who knows the store knows its secret, and nobody else is
@@ -122,6 +125,7 @@ class ActorSystem:
         name: str | None = None,
         shards: int | None = None,
         entities: Sequence[type[PersistentActor[Any, Any]]] = (),
+        dependencies: Sequence[Override] = (),
         owns: bool = True,
         listen: str | None = None,
         advertise: str | None = None,
@@ -140,6 +144,7 @@ class ActorSystem:
         self._wanted_shards = shards
         self._entities = tuple(dict.fromkeys(entities))
         self.settings = settings
+        self._overrides = overrides_by_dependency(dependencies)
         self._owns = owns
         self._listen = listen
         self._advertise = advertise
@@ -291,7 +296,13 @@ class ActorSystem:
         listening = Listening(region, self.store, remoting)
         self._ends = Ends(region, remoting, listening)
         self.runner = Runner(
-            region, self.store, self._ends, listening, clock=self._clock, settings=self.settings.workflows
+            region,
+            self.store,
+            self._ends,
+            listening,
+            clock=self._clock,
+            settings=self.settings.workflows,
+            overrides=self._overrides,
         )
         region.start(
             EntityServices(

@@ -7,7 +7,7 @@ and delayed as a user's are, and each is recorded: afterwards a checker can say 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, overload
 
@@ -24,6 +24,7 @@ from actorkit.testing.simulation.faults import Fault, FaultPlan, swarm
 from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
+from actorkit.workflow.dependencies import Override
 from actorkit.workflow.execution import Follower
 from actorkit.workflow.history import RunHistory
 
@@ -221,16 +222,19 @@ class SimulatedClusters:
         shards: int = 8,
         plan: FaultPlan | None = None,
         swarm_s: float = 0.0,
+        dependencies: Sequence[Override] = (),
     ) -> SimulatedCluster:
         """A cluster whose nodes are up.
 
         ``plan`` is what goes wrong, and when; ``swarm_s`` makes one from the seed, of all kinds of faults, for so many
-        seconds. Without either, what goes wrong is what the test does.
+        seconds. Without either, what goes wrong is what the test does. ``dependencies`` are those of ``ActorSystem``.
         """
         world = self._world
         if world.nodes:
             raise RuntimeError("a test has one simulated cluster: give it as many nodes as you need")
-        world.add_nodes(nodes, NodeSettings(entities=entities, shards=shards, system=settings))
+        world.add_nodes(
+            nodes, NodeSettings(entities=entities, shards=shards, system=settings, dependencies=dependencies)
+        )
         for each in world.nodes:
             each.start()
         cluster = SimulatedCluster(world)

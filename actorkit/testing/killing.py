@@ -12,6 +12,7 @@ from actorkit.testing.bodies import bodies_watched
 from actorkit.testing.lives import Acts, Lives, Part, Story
 from actorkit.testing.requests import expected_call
 from actorkit.testing.systems import logging_set_up
+from actorkit.workflow.dependencies import Override
 
 __all__ = ["Deaths", "killed_everywhere"]
 
@@ -50,6 +51,7 @@ def killed_everywhere(
     meanwhile: Part | None = None,
     check: Part | None = None,
     entities: Sequence[type[PersistentActor[Any, Any]]] = (),
+    dependencies: Sequence[Override] = (),
     outage_s: float = 1.0,
 ) -> Deaths:
     """Runs a workflow once, then once more for each boundary, where its process dies and another one takes over::
@@ -62,15 +64,23 @@ def killed_everywhere(
     ``before``, ``meanwhile`` and ``check`` are async functions that get the running system. ``before`` prepares each
     run: entities, and whatever functions reach (see ``faked``). ``meanwhile`` is the world around a run that has begun,
     such as whoever sends its signals; it is begun again if its process died before it was over. ``check`` comes when
-    the run has ended, and raises what is wrong. ``entities`` are those of ``ActorSystem``. ``outage_s`` passes between
-    two processes: with an hour, timeouts and reminders are over by then.
+    the run has ended, and raises what is wrong. ``entities`` and ``dependencies`` are those of ``ActorSystem``.
+    ``outage_s`` passes between two processes: with an hour, timeouts and reminders are over by then.
 
     Raises ``AssertionError`` where a run does not end, is held, or could not undo something, and where the body does
     what belongs into steps; and whatever ``check`` raises. A note says which death it was.
     """
     __tracebackhide__ = True
     call = expected_call(start, 'to(transfer, "t-17").start("ann", "bob", 30)')
-    story = Story(start=call, before=before, meanwhile=meanwhile, check=check, entities=entities, outage_s=outage_s)
+    story = Story(
+        start=call,
+        before=before,
+        meanwhile=meanwhile,
+        check=check,
+        entities=entities,
+        dependencies=dependencies,
+        outage_s=outage_s,
+    )
     with logging_set_up():
         alive = Lives(story)
         with bodies_watched():

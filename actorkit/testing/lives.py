@@ -30,8 +30,9 @@ from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.dependencies import Override
 from actorkit.workflow.history import Phase
-from actorkit.workflow.steps import under_key
+from actorkit.workflow.scope import under_key
 from actorkit.workflow.work import FunctionCall
 
 __all__ = ["Acts", "Lives", "Part", "Story"]
@@ -57,6 +58,7 @@ class Story(msgspec.Struct, frozen=True, kw_only=True):
     check: Part | None = None
     """Raises what is wrong when the run has ended."""
     entities: Sequence[type[PersistentActor[Any, Any]]] = ()
+    dependencies: Sequence[Override] = ()
     outage_s: float = 1.0
     """Between a death and the next process."""
 
@@ -175,6 +177,7 @@ class Lives:
             name=process.name,
             shards=_SHARDS,
             entities=story.entities,
+            dependencies=story.dependencies,
             settings=ALONE,
             clock=process.clock,
             randomness=SeededRandomness(stream(0, process.name)),

@@ -31,6 +31,7 @@ from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.dependencies import Override
 from actorkit.workflow.execution import Execution, Returned, Unfit
 from actorkit.workflow.history import Began, RunHistory, Told
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
@@ -83,21 +84,22 @@ def replayed_everywhere(
     before: Part | None = None,
     meanwhile: Part | None = None,
     entities: Sequence[type[PersistentActor[Any, Any]]] = (),
+    dependencies: Sequence[Override] = (),
 ) -> None:
     """Runs a workflow once, and then its body again from the history, here and in processes with other hash seeds::
 
         def test_transfers_can_be_taken_over() -> None:
             replayed_everywhere(to(transfer, "t").start("ann", "bob", 30), before=ann_has_money)
 
-    ``before`` and ``meanwhile`` are those of ``killed_everywhere``. The workflow stands at the top of a module, where
-    another process finds it.
+    ``before``, ``meanwhile`` and ``dependencies`` are those of ``killed_everywhere``. The workflow stands at the top of
+    a module, where another process finds it.
 
     Raises ``AssertionError`` where the body comes to other steps, or to the same with other arguments, and says which
     and on what line; and where it looks at a clock, at randomness, at files or any such thing by itself.
     """
     __tracebackhide__ = True
     call = expected_call(start, 'to(transfer, "t-17").start("ann", "bob", 30)')
-    lives = Lives(Story(start=call, before=before, meanwhile=meanwhile, entities=entities))
+    lives = Lives(Story(start=call, before=before, meanwhile=meanwhile, entities=entities, dependencies=dependencies))
     with logging_set_up(), bodies_watched():
         lives.run()
     run, workflow = str(call.pid), lives.workflow

@@ -7,7 +7,7 @@ repeated. What runs here must not use threads or sockets, which the loop refuses
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator
+from collections.abc import Coroutine, Generator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -25,6 +25,7 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
+from actorkit.workflow.dependencies import Override
 
 __all__ = ["ALONE", "ActorSystems", "logging_set_up"]
 
@@ -69,10 +70,12 @@ class ActorSystems:
         journal: Store | None = None,
         settings: SystemSettings = ALONE,
         shards: int = _SHARDS,
+        dependencies: Sequence[Override] = (),
     ) -> ActorSystem:
         """A system that has been started. It is stopped when the test ends, unless the test has done so.
 
         ``journal`` is a new one in memory unless given; give that of a stopped system to go on where it was.
+        ``dependencies`` replaces dependencies of steps, as in ``[http.override(client)]``.
         """
         number = len(self._systems) + 1
         system = ActorSystem(
@@ -80,6 +83,7 @@ class ActorSystems:
             name=f"system-{number}",
             shards=shards,
             entities=entities,
+            dependencies=dependencies,
             settings=settings,
             clock=self.clock,
             randomness=SeededRandomness(stream(self.seed, f"system-{number}")),

@@ -15,14 +15,16 @@ from actorkit._util.backoff import backoff_s
 from actorkit.errors import IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.ids import Trace
 from actorkit.persistence.calls import Call
+from actorkit.workflow.dependencies import step_dependencies
 from actorkit.workflow.history import Activity
 from actorkit.workflow.outcomes import StepOutcome, checked_refusal, refusal_as_stored
 from actorkit.workflow.parts import Tail
 from actorkit.workflow.records import Attempts
 from actorkit.workflow.saving import UNSAVED_MAX, Saver
-from actorkit.workflow.services import DriveServices
-from actorkit.workflow.steps import publisher, under_key
+from actorkit.workflow.scope import publisher, under_key
+from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.texts import error_text, storable
+from actorkit.workflow.threads import step_threads
 from actorkit.workflow.work import ChildWait, FunctionCall, Step, Wait
 
 __all__ = ["Dispatcher"]
@@ -45,11 +47,11 @@ class _Job:
         "attempt",
         "error",
         "failed",
-        "has_slot",
         "interrupted",
         "is_replayed",
         "is_stopped",
         "reply",
+        "slots",
         "step",
         "task",
         "timer",
@@ -65,7 +67,8 @@ class _Job:
         self.error = ""
         self.is_stopped = False
         """True once no attempt may start any more."""
-        self.has_slot = False
+        self.slots: Slots | None = None
+        """Set while the job holds one of these slots."""
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.reply: tuple[object] | BaseException | None = None
@@ -241,7 +244,9 @@ class Dispatcher:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
         else:
-            self._services.slots.request(partial(self._take_slot, job))
+            assert isinstance(work, FunctionCall)
+            slots = self._services.slots[work.slot]
+            slots.request(partial(self._take_slot, job, slots))
 
     def _start_again(self, job: _Job) -> None:
         self._start(job)
@@ -348,10 +353,10 @@ class Dispatcher:
 
     # ------------------------------------------------------------------------------------ functions and waits for runs
 
-    def _take_slot(self, job: _Job) -> bool:
+    def _take_slot(self, job: _Job, slots: Slots) -> bool:
         if job.is_stopped or self._is_halted:
             return False
-        job.has_slot = True
+        job.slots = slots
         if job.limit is not None and (job.failed or job.is_replayed):
             # Stored first, so that an attempt that kills its process is counted.
             self._saver.add_attempts(job.record(running=True), partial(self._begin_task, job))
@@ -361,9 +366,9 @@ class Dispatcher:
         return True
 
     def _release(self, job: _Job) -> None:
-        if job.has_slot:
-            job.has_slot = False
-            self._services.slots.release()
+        slots, job.slots = job.slots, None
+        if slots is not None:
+            slots.release()
 
     def _begin_task(self, job: _Job) -> None:
         if not job.is_stopped and not self._is_halted:
@@ -392,6 +397,8 @@ class Dispatcher:
         """Runs a function with effects outside, at least once."""
         under_key.set(partial(self._key_of, job.step))
         publisher.set(partial(self._publish, job, job.failed))
+        step_dependencies.set(self._services.dependencies)
+        step_threads.set(self._services.threads)
         function = self._services.begin_function(job.step.name, work)
         if work.timeout_s is None:
             return await function

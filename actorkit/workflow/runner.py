@@ -22,6 +22,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.drive import AGAIN_S, Drive
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.history import HANDLERS, RunHistory
@@ -31,6 +32,7 @@ from actorkit.workflow.records import Began, Ended, Phase, Rewound, Signalled, S
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.texts import storable
+from actorkit.workflow.threads import StepThreads
 
 __all__ = ["Runner"]
 
@@ -54,6 +56,7 @@ class Runner:
         *,
         clock: Clock,
         settings: WorkflowSettings,
+        overrides: dict[Dependency[Any], object],
     ) -> None:
         self.region = region
         self.store = store
@@ -64,6 +67,7 @@ class Runner:
         """The number of drives that there have been."""
         self.settings = settings
         self.loop = asyncio.get_running_loop()
+        threads = StepThreads(settings.threads_max)
         self.services = DriveServices(
             loop=self.loop,
             region=region,
@@ -71,7 +75,9 @@ class Runner:
             ends=ends,
             clock=clock,
             settings=settings,
-            slots=Slots(settings.functions_max),
+            slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
+            dependencies=Dependencies(overrides, threads),
+            threads=threads,
             begin_function=lambda _, call: call.begin(),
             begin_task=self.begin_task,
             take_up_again=self.take_up_again,
@@ -112,7 +118,12 @@ class Runner:
         self.drop()
         for task in self._tasks:
             task.cancel()
+        threads, timeout_s = self.services.threads, self.settings.stop_timeout_s
+        await threads.drain(timeout_s)
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.services.dependencies.close(timeout_s)
+        await threads.drain(0)
+        threads.close()
 
     def begin_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self.loop.create_task(work, name="actorkit.workflow")

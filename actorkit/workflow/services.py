@@ -11,9 +11,11 @@ from typing import Any
 from actorkit._util.clock import Clock
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
+from actorkit.workflow.dependencies import Dependencies
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.work import FunctionCall
+from actorkit.workflow.threads import StepThreads
+from actorkit.workflow.work import FunctionCall, Slot
 
 __all__ = ["DriveServices", "Slots"]
 
@@ -50,7 +52,9 @@ class DriveServices:
     ends: Ends
     clock: Clock
     settings: WorkflowSettings
-    slots: Slots
+    slots: dict[Slot, Slots]
+    dependencies: Dependencies
+    threads: StepThreads
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
     """Begins a function marked with ``@step``, of that name; a test may look on."""
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from actorkit.errors import ConfigurationError
+
 __all__ = ["WorkflowSettings"]
 
 
@@ -16,6 +18,13 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     functions_max: int = 1_000
     """Functions marked with ``@step`` that run here at the same time; others wait."""
+
+    threads_max: int = 32
+    """Plain ``def`` steps that run on this node at the same time, each in a thread. Further ones wait, and do not count
+    against ``functions_max``."""
+
+    stop_timeout_s: float = 10.0
+    """How long a stopping system waits for its running ``def`` steps, and then for each dependency to close."""
 
     call_deadline_s: float = 10.0
     """The wait for an entity's answer, after which the step calls it again under the same key."""
@@ -34,3 +43,7 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Outcomes in the history of one run: with more of them it is held. Each is told again when the run is taken up
     after an interruption, at about 20 µs; ``run.again`` begins a new history. Retrying a run that is held for its
     length allows as many outcomes again."""
+
+    def __post_init__(self) -> None:
+        if self.threads_max < 1:
+            raise ConfigurationError(f"WorkflowSettings.threads_max must be at least 1, not {self.threads_max}")

@@ -4,74 +4,115 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
-from contextvars import ContextVar
 from functools import partial, update_wrapper
-from typing import Any, Final, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
+from actorkit.workflow.dependencies import injected_parameters
 from actorkit.workflow.execution import current_execution
 from actorkit.workflow.parts import encode_part
-from actorkit.workflow.work import FunctionCall
+from actorkit.workflow.scope import publisher, under_key
+from actorkit.workflow.threads import in_thread
+from actorkit.workflow.work import FunctionCall, Slot
 
-__all__ = ["StepFunction", "publish", "publisher", "step", "step_key", "under_key", "visible_names"]
+__all__ = ["StepFunction", "publish", "step", "step_key", "visible_names"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-under_key: Final[ContextVar[Callable[[], str]]] = ContextVar("actorkit_step_key")
-"""Makes the key of the step that runs here."""
-publisher: Final[ContextVar[Callable[[bytes], None]]] = ContextVar("actorkit_publisher")
 
 
 class StepFunction(Generic[P, R]):
     """A function marked with ``@step``. Awaited in a workflow it is a step of it; anywhere else it is the function."""
 
-    def __init__(
-        self, function: Callable[P, Coroutine[Any, Any, R]], *, name: str, attempts: int | None, timeout_s: float | None
-    ) -> None:
-        if not inspect.iscoroutinefunction(function):
+    def __init__(self, function: Callable[P, Any], *, name: str, attempts: int | None, timeout_s: float | None) -> None:
+        is_async = inspect.iscoroutinefunction(function)
+        is_plain = (inspect.isfunction(function) or inspect.ismethod(function)) and not (
+            inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+        )
+        if not is_async and not is_plain:
             raise DeclarationError(
-                f"@step decorates an async function, not {function!r}: where a library blocks, call it by "
-                "await asyncio.to_thread(...)"
+                f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)"
             )
         if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
             raise DeclarationError(f"{function.__qualname__} needs at least one attempt, and some time for each")
-        self.function = function
+        if timeout_s is not None and not is_async:
+            raise DeclarationError(
+                f"{function.__qualname__} cannot have timeout_s, because a plain def runs in a thread, which cannot be "
+                "interrupted. Set a timeout on the library that it calls, or make it async"
+            )
+        self.function: Callable[P, Any] = function
         self.name = name or function.__name__
         self.attempts = attempts
         self.timeout_s = timeout_s
-        self.signature = Signature(function.__module__, function, visible_names(function), bound=False)
+        self._declared = function
+        self._slot: Slot = "task" if is_async else "thread"
+        self._needs = injected_parameters(function)
+        stored = _without(function, set(self._needs)) if self._needs else function
+        self.signature = Signature(function.__module__, stored, visible_names(function), bound=False)
         update_wrapper(self, function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
         if execution is None:
-            return await self.function(*args, **kwargs)
+            return await self._invoke(*args, **kwargs)
         signature = self.signature
         bound = signature.bind(args, kwargs)
         # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
         kept = bound if signature.arguments_are_values else signature.encode(bound)
-        work = FunctionCall(partial(self._begin, kept), self.attempts, self.timeout_s)
+        work = FunctionCall(partial(self._begin, kept), self.attempts, self.timeout_s, self._slot)
         result: R = await execution.begin_step(self.name, signature.digest(bound), work, signature.reply).future
         return result
 
     def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
-        begun: Coroutine[Any, Any, R] = self.signature.taking_bound(self.function)(*bound)
+        function = self._invoke if self._needs or self._slot == "thread" else self.function
+        begun: Coroutine[Any, Any, R] = self.signature.taking_bound(function)(*bound)
         return begun
+
+    async def _invoke(self, /, *args: Any, **kwargs: Any) -> R:
+        """Calls the function, or its fake, with the dependencies that the caller has not passed."""
+        function: Callable[..., Any] = self.function
+        if self._needs:
+            needs = self._needs if function is self._declared else injected_parameters(function)
+            given = inspect.signature(function).bind_partial(*args, **kwargs).arguments
+            kwargs |= {name: await each.get() for name, each in needs.items() if name not in given}
+        if self._slot == "task" or inspect.iscoroutinefunction(function):
+            return cast("R", await function(*args, **kwargs))
+        result = await in_thread(partial(function, *args, **kwargs))
+        # A plain decorator around an async function returns a coroutine.
+        return cast("R", await result if inspect.iscoroutine(result) else result)
+
+
+def _without(function: Callable[..., Any], names: set[str]) -> Callable[..., Any]:
+    """Returns a stand-in that has the function's signature without these parameters."""
+    stand_in: Any = update_wrapper(lambda: None, function)
+    signature = inspect.signature(function)
+    kept = [parameter for name, parameter in signature.parameters.items() if name not in names]
+    stand_in.__signature__ = signature.replace(parameters=kept)
+    stand_in.__annotations__ = {name: hint for name, hint in function.__annotations__.items() if name not in names}
+    return cast("Callable[..., Any]", stand_in)
+
+
+class StepDecorator(Protocol):
+    """The result of ``step(...)`` with options."""
+
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> StepFunction[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> StepFunction[P, R]: ...
 
 
 @overload
 def step(function: Callable[P, Coroutine[Any, Any, R]], /) -> StepFunction[P, R]: ...
 @overload
-def step(
-    *, name: str = "", attempts: int | None = None, timeout_s: float | None = None
-) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], StepFunction[P, R]]: ...
+def step(function: Callable[P, R], /) -> StepFunction[P, R]: ...
+@overload
+def step(*, name: str = "", attempts: int | None = None, timeout_s: float | None = None) -> StepDecorator: ...
 def step(
     function: Any = None, /, *, name: str = "", attempts: int | None = None, timeout_s: float | None = None
 ) -> Any:
-    """Declares an async function whose outcome a workflow keeps: what it does outside happens **at least once**.
+    """Declares a function whose outcome a workflow keeps: what it does outside happens **at least once**.
 
     ::
 
@@ -84,6 +125,10 @@ def step(
     happened. Attempts count across restarts. When the workflow stops waiting for the step, the attempt is cancelled.
     ``timeout_s`` limits one attempt. Its arguments and its result are stored, so they are declared and encodable, as a
     command's are. ``name`` keeps its outcomes known where the function is renamed.
+
+    A plain ``def`` runs in the system's thread pool (``WorkflowSettings.threads_max``), and is awaited like any other
+    step. It cannot be interrupted: a cancellation waits until it returns, and it cannot have ``timeout_s``. A parameter
+    with the default ``inject(...)`` gets a dependency, and is not stored.
     """
     if function is not None:
         return StepFunction(function, name=name, attempts=attempts, timeout_s=timeout_s)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -14,9 +14,12 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 
-__all__ = ["ChildWait", "FunctionCall", "Step", "Wait", "Work"]
+__all__ = ["ChildWait", "FunctionCall", "Slot", "Step", "Wait", "Work"]
 
 T = TypeVar("T")
+
+Slot: TypeAlias = Literal["task", "thread"]
+"""The limit that a running function counts against: ``functions_max`` or ``threads_max``."""
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):
@@ -35,6 +38,7 @@ class FunctionCall(msgspec.Struct, frozen=True):
     begin: Callable[[], Coroutine[Any, Any, Any]]
     attempts: int | None = None
     timeout_s: float | None = None
+    slot: Slot = "task"
 
 
 class ChildWait(msgspec.Struct, frozen=True):

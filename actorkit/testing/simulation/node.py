@@ -19,6 +19,7 @@ from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
 from actorkit.testing.simulation.trace import WorldTrace
 from actorkit.testing.simulation.transport import SimulatedTransport
+from actorkit.workflow.dependencies import Override
 
 if TYPE_CHECKING:
     from random import Random
@@ -38,6 +39,7 @@ class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
     system: SystemSettings = SystemSettings()
     restart_s: tuple[float, float] = (0.05, 1.0)
     """The time after which a process that has ended by itself is started again by whatever watches over it."""
+    dependencies: Sequence[Override] = ()
 
 
 class _System(ActorSystem):
@@ -99,6 +101,7 @@ class Node:
                     name=self.name,
                     shards=settings.shards,
                     entities=settings.entities,
+                    dependencies=settings.dependencies,
                     listen=self.address,
                     **deprecated,
                     transport=SimulatedTransport(self._loop, self._network, self.address),
