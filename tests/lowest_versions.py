@@ -13,6 +13,8 @@ def lowest() -> list[str]:
     extras = [line for extra, lines in project["optional-dependencies"].items() if extra != "dev" for line in lines]
     pins = set()
     for requirement in map(Requirement, [*project["dependencies"], *extras]):
+        if requirement.name == project["name"]:  # one extra that includes another
+            continue
         bounds = [each.version for each in requirement.specifier if each.operator == ">="]
         if not bounds:
             raise SystemExit(f"{requirement.name} has no lower bound. Add one (>=) in pyproject.toml.")
