@@ -1,0 +1,139 @@
+"""Searches and counts for operators in SQLite. Each call has a connection of its own, so recoveries never wait."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from heapq import nlargest
+from itertools import starmap
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
+from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.protocols import RunEntry
+from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.schema import connect_read_only
+
+__all__ = ["SqliteBrowser"]
+
+T = TypeVar("T")
+
+_NEXT_STREAM: Final = "SELECT name FROM stream WHERE name >= ? ORDER BY name LIMIT 1"
+_COUNT_STREAMS: Final = "SELECT count(*) FROM stream WHERE name >= ? AND name < ?"
+_FIND_STREAMS: Final = """
+    SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
+        SELECT id, name FROM stream WHERE name > ?1 AND name < ?2
+            AND instr(substr(CAST(name AS BLOB), ?3), ?4) ORDER BY name LIMIT ?5) AS found
+    LEFT JOIN record ON record.stream = found.id
+        AND sequence = (SELECT max(sequence) FROM record WHERE record.stream = found.id)
+    ORDER BY name"""
+
+_FIRST: Final = """FROM owed AS first WHERE first.lane = owed.lane AND first.stream = owed.stream
+    AND first.name = owed.name ORDER BY number LIMIT 1"""
+_ROW: Final = f"SELECT lane, stream, name, (SELECT at_us {_FIRST}), (SELECT tries {_FIRST}), call FROM owed"  # noqa: S608
+_PENDING: Final = (
+    f"{_ROW} WHERE lane = 0 AND stream = ?1 ORDER BY name LIMIT ?2",
+    f"{_ROW} WHERE lane = 1 AND stream = ?1 ORDER BY name, number LIMIT ?2",
+    f"{_ROW} WHERE lane = 1 AND name = ?1 AND stream <> ?1 ORDER BY stream, name, number LIMIT ?2",
+)
+_IS_FAILING: Final = "lane = 1 AND at_us IS NOT NULL AND tries > 0"
+_FAILING: Final = f"{_ROW} WHERE {_IS_FAILING} ORDER BY at_us LIMIT ?"
+_BACKLOG: Final = f"""
+    SELECT (SELECT count(*) FROM owed WHERE lane = 1),
+        (SELECT count(*) FROM shard CROSS JOIN owed ON lane = 0 AND owed.shard = shard.shard AND at_us <= ?),
+        (SELECT count(*) FROM owed WHERE {_IS_FAILING})"""  # noqa: S608
+
+_NEXT_STEP: Final = f"""SELECT type, phase, step FROM run WHERE (type, phase, step, begun_us) > (?, ?, ?, {INT64_MAX})
+    ORDER BY type, phase, step, begun_us LIMIT 1"""  # noqa: S608
+_COUNT_STEP: Final = "SELECT count(*) FROM run WHERE type = ? AND phase = ? AND step = ?"
+_NEWEST_RUNS: Final = """
+    SELECT begun_us, stream FROM run WHERE type = ?1 AND phase = ?2 AND step = ?3
+        AND begun_us BETWEEN ?4 AND ?5 AND (begun_us < ?5 OR stream < ?6) AND instr(substr(CAST(stream AS BLOB), ?7), ?8)
+    ORDER BY begun_us DESC, stream DESC LIMIT ?9"""
+_RUN: Final = "SELECT stream, phase, step, tries, why, begun_us, changed_us FROM run WHERE stream = ?"
+
+
+class SqliteBrowser:
+    """The ``Browser`` of a SQLite journal that this process has open."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+
+    async def count_streams(self) -> dict[str, int]:
+        def count(db: sqlite3.Connection) -> dict[str, int]:
+            counts: dict[str, int] = {}
+            start = ""
+            while row := db.execute(_NEXT_STREAM, (start,)).fetchone():
+                type = row[0].partition("/")[0]
+                # "0" is the character after "/".
+                start = max(f"{type}0", f"{row[0]}\0")
+                counts[type] = db.execute(_COUNT_STREAMS, (f"{type}/", f"{type}0")).fetchone()[0]
+            return counts
+
+        return await self._read(count)
+
+    async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
+        asked = max(after, f"{type}/"), f"{type}0", _id_offset(type), containing.encode(), limit
+        return list(starmap(StreamRow, await self._rows(_FIND_STREAMS, asked)))
+
+    async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
+        def read(db: sqlite3.Connection) -> list[Any]:
+            return [row for statement in _PENDING for row in db.execute(statement, (stream, limit))]
+
+        return list(map(_pending, (await self._read(read))[:limit]))
+
+    async def failing(self, *, limit: int) -> list[PendingRow]:
+        return list(map(_pending, await self._rows(_FAILING, (limit,))))
+
+    async def backlog(self, now_us: int) -> Backlog:
+        return Backlog(*(await self._rows(_BACKLOG, (now_us,)))[0])
+
+    async def count_steps(self) -> dict[tuple[str, str, str], int]:
+        return await self._read(lambda db: {key: db.execute(_COUNT_STEP, key).fetchone()[0] for key in _steps(db)})
+
+    async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
+        def read(db: sqlite3.Connection) -> list[RunEntry]:
+            newest: list[tuple[int, str]] = []
+            for key in _steps(db):
+                if search.includes(*key):
+                    # Once the page is full, only newer runs can get onto it.
+                    since_us = newest[-1][0] if len(newest) == limit else search.since_us
+                    asked = *key, since_us, *search.before, _id_offset(key[0]), search.id_contains.encode(), limit
+                    newest = nlargest(limit, [*newest, *db.execute(_NEWEST_RUNS, asked)])
+            return [RunEntry(*db.execute(_RUN, (stream,)).fetchone()) for _, stream in newest]
+
+        return await self._read(read) if limit > 0 else []
+
+    async def _rows(self, statement: str, parameters: tuple[object, ...]) -> list[Any]:
+        return await self._read(lambda db: db.execute(statement, parameters).fetchall())
+
+    async def _read(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        def in_one_transaction() -> T:
+            with closing(connect_read_only(self._file)) as db:
+                db.execute("BEGIN")
+                return work(db)
+
+        try:
+            return await asyncio.to_thread(in_one_transaction)
+        except sqlite3.Error as error:
+            raise read_error(error, str(self._file)) from error
+
+
+def _steps(db: sqlite3.Connection) -> list[tuple[str, str, str]]:
+    """Each combination of workflow, phase and step that has runs, with one index seek for each."""
+    found = [("", "", "")]
+    while row := db.execute(_NEXT_STEP, found[-1]).fetchone():
+        found.append(row)
+    return found[1:]
+
+
+def _id_offset(type: str) -> int:
+    """Where the id begins in the bytes of a stream's name, from 1."""
+    return len(type.encode()) + 2
+
+
+def _pending(row: Any) -> PendingRow:
+    return PendingRow(bool(row[0]), *row[1:])
