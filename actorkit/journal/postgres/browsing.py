@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
-from actorkit.journal.protocols import RunEntry
 from actorkit.journal.postgres.runs import run_of
+from actorkit.journal.protocols import RunEntry
 
 __all__ = ["PostgresBrowser"]
 

@@ -1,0 +1,79 @@
+"""Names the fields that differ between two states, with their old and new values. No I/O."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, Final, cast
+
+import msgspec
+
+from actorkit.persistence.history import plain
+from actorkit.persistence.snapshots import encode_state
+from actorkit.queries.changes import Change, changes
+
+__all__ = ["CHANGES_MAX", "FieldChange", "field_changes", "members", "size_of"]
+
+CHANGES_MAX: Final = 50
+"""The most changes that one comparison lists."""
+_UNKNOWN_SIZE_BYTES: Final = 1 << 20
+
+
+class FieldChange(msgspec.Struct, frozen=True):
+    """One difference between two states."""
+
+    op: str
+    """``set``, ``insert``, ``remove`` or ``reorder``."""
+    path: tuple[str | int, ...]
+    """Field names, keys and list indexes, from the top of the state."""
+    old: Any = msgspec.UNSET
+    new: Any = msgspec.UNSET
+
+
+def field_changes(before: Any, after: Any, state: Any) -> list[FieldChange]:
+    """Compares two plain states. ``state`` is the object that ``after`` was made from: it has the field names."""
+    return [_named(change, before, state) for change in islice(changes(before, after), CHANGES_MAX)]
+
+
+def members(value: Any) -> dict[Any, Any] | list[Any] | None:
+    """The fields, entries or elements of a value, without copying them; ``None`` for a scalar."""
+    if isinstance(value, msgspec.Struct):
+        named = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+        return {name: member for name, member in named if member is not msgspec.UNSET}
+    if not isinstance(value, dict | list | tuple):
+        value = plain(value)
+    if isinstance(value, tuple):
+        return list(cast("tuple[Any, ...]", value))
+    return cast("dict[Any, Any] | list[Any]", value) if isinstance(value, dict | list) else None
+
+
+def size_of(state: Any) -> int:
+    """The encoded size of a state, as an estimate of the cost of comparing it."""
+    try:
+        return len(encode_state(state))
+    except ValueError:
+        return _UNKNOWN_SIZE_BYTES
+
+
+def _named(change: Change, before: Any, state: Any) -> FieldChange:
+    """Adds the old value, and replaces the positions in ``array_like`` structs with their field names."""
+    path: list[str | int] = []
+    old, live = before, state
+    for part in change.path:
+        old = _member(old, part)
+        if isinstance(live, msgspec.Struct) and isinstance(part, int):
+            names = live.__struct_encode_fields__
+            index = part - (live.__struct_config__.tag is not None)
+            part = names[index] if 0 <= index < len(names) and change.op == "set" else part
+        path.append(part)
+        live = _member(members(live) if live is not msgspec.UNSET else None, part)
+    new = change.value
+    if isinstance(live, msgspec.Struct) and new is not msgspec.UNSET:
+        new = plain(members(live))
+    return FieldChange(change.op, tuple(path), old if change.op in ("set", "remove") else msgspec.UNSET, new)
+
+
+def _member(container: Any, part: str | int) -> Any:
+    try:
+        return container[part]
+    except (LookupError, TypeError):
+        return msgspec.UNSET

@@ -1,0 +1,129 @@
+"""An operator's actions on workflow runs. They go through a running node, which need not know the workflow."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from inspect import isclass
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from actorkit.errors import ConfigurationError, Rejected
+from actorkit.ids import PersistenceId
+from actorkit.persistence.encoding import Encoding, check_size
+from actorkit.workflow.history import GIVEN_MAX_BYTES
+from actorkit.workflow.records import Phase
+from actorkit.workflow.runner import Runner
+
+__all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "retry", "rewind", "signal", "terminate"]
+
+_CALLS_AT_ONCE: Final = 100
+_OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
+_BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
+
+Action: TypeAlias = Callable[[Runner, PersistenceId], Awaitable[Sequence[str]]]
+"""Acts on one run, and returns notes for the operator."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """What an action did to one run."""
+
+    run: str
+    notes: Sequence[str] = ()
+    error: str = ""
+    """Set if the action failed."""
+
+
+async def act_on(
+    runner: Runner, runs: Sequence[PersistenceId], action: Action, *, phases: Collection[str] = ()
+) -> AsyncIterator[Outcome]:
+    """Acts on exactly these runs, and yields an outcome for each. With ``phases``, a run in another phase fails."""
+
+    async def act(pid: PersistenceId) -> Sequence[str]:
+        if phases and (phase := await _phase(runner, pid)) not in phases:
+            raise Rejected(f"Run {pid} is now {phase}, so it no longer matches the filter and was left alone.")
+        return await action(runner, pid)
+
+    for begin in range(0, len(runs), _CALLS_AT_ONCE):
+        batch = runs[begin : begin + _CALLS_AT_ONCE]
+        for pid, answer in zip(batch, await asyncio.gather(*map(act, batch), return_exceptions=True), strict=True):
+            if isinstance(answer, BaseException):
+                yield Outcome(str(pid), error=str(answer) or repr(answer))
+            else:
+                yield Outcome(str(pid), answer)
+
+
+async def retry(runner: Runner, pid: PersistenceId) -> Sequence[str]:
+    """Resumes a held run with the current code."""
+    await _open_phase(runner, pid)
+    await runner.tell(pid, "go_on")
+    return ()
+
+
+async def cancel(runner: Runner, pid: PersistenceId) -> Sequence[str]:
+    """Cancels a run, which compensates its steps."""
+    phase = await _open_phase(runner, pid)
+    await runner.tell(pid, "cancel")
+    if phase == Phase.HELD:
+        return ["is held, so it is cancelled once its code is fixed; `terminate` ends it without compensation"]
+    return ()
+
+
+async def terminate(runner: Runner, pid: PersistenceId, *, reason: str) -> Sequence[str]:
+    """Ends a run without running its code."""
+    return [f"not compensated: {each}" for each in await runner.terminate(pid, reason)]
+
+
+async def rewind(runner: Runner, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:
+    """Takes a held run back to the point before a step."""
+    return [f"dropped {each}" for each in await runner.rewind(pid, step, force=force)]
+
+
+async def signal(runner: Runner, pid: PersistenceId, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
+    """Sends a value that ``encode_signal`` has made. ``about`` is the digest from the run's wait, or empty."""
+    await runner.tell(pid, "signal", name, value, about)
+    return ()
+
+
+def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
+    """Checks JSON against the signal's class and encodes it: a run that consumed an invalid signal would be held.
+
+    The class is looked up in the module of ``workflow``, then in all imported modules. Raises ``ConfigurationError``.
+    """
+    cls = _signal_class(name, workflow)
+    try:
+        value, _ = Encoding(cls, f"{name} cannot be a signal").store(msgspec.json.decode(json, type=cls), name)
+        check_size(name, value, GIVEN_MAX_BYTES)
+    except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
+        raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None
+    return value
+
+
+def _signal_class(name: str, workflow: Any) -> type:
+    near = getattr(getattr(workflow, "function", None), "__globals__", {}).get(name, _BUILT_IN.get(name))
+    if isclass(near) and near.__name__ == name:
+        return near
+    anywhere = (getattr(module, "__dict__", {}).get(name) for module in list(sys.modules.values()))
+    found = {each for each in anywhere if isclass(each) and each.__name__ == name}
+    if len(found) != 1:
+        problem = "Several imported classes are" if found else "No imported class is"
+        raise ConfigurationError(
+            f"{problem} named {name!r}, so the signal cannot be checked. Use the console of a node that runs the "
+            "workflow, or pass the workflow's module to `actorkit console --app`."
+        )
+    return found.pop()
+
+
+async def _phase(runner: Runner, pid: PersistenceId) -> str:
+    phase: str = (await runner.tell(pid, "status")).phase
+    if not phase:
+        raise Rejected(f"Run {pid} does not exist.")
+    return phase
+
+
+async def _open_phase(runner: Runner, pid: PersistenceId) -> str:
+    if (phase := await _phase(runner, pid)) not in _OPEN:
+        raise Rejected(f"Run {pid} has already finished: it is {phase}.")
+    return phase
