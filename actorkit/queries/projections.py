@@ -146,7 +146,7 @@ async def dead_letters(
 
 
 async def resolve_dead_letters(engine: AsyncEngine, ids: Collection[int] | None, how: Literal["retry", "drop"]) -> int:
-    """Marks parked dead letters, or all with ``None``, for the running projections to retry or drop. Returns how many."""
+    """Has the running projections retry or drop parked dead letters; all with ``None``. Returns how many."""
     changed = sa.update(LETTER).where(LETTER.c.state == "parked").values(state=how)
     if ids is not None:
         changed = changed.where(LETTER.c.id.in_([id for id in ids if 0 <= id <= _ID_MAX]))

@@ -22,6 +22,7 @@ from actorkit.journal.postgres import rows as postgres_rows
 from actorkit.journal.postgres.address import check_schema_name, parse_address
 from actorkit.journal.postgres.advertising import LOOPBACK, local_host
 from actorkit.journal.postgres.append import PostgresAppender
+from actorkit.journal.postgres.browsing import PostgresBrowser
 from actorkit.journal.postgres.connections import Connection, Connections, Contradiction
 from actorkit.journal.postgres.pool import Pool
 from actorkit.journal.postgres.servers import Servers
@@ -96,7 +97,7 @@ class PostgresJournal:
         self._channel = ""
         self._pool = self._new_pool()
         self._pool.is_closed = True
-        self._rest = self._members = self._leases = self._appends = self._connections(1)
+        self._rest = self._browsing = self._members = self._leases = self._appends = self._connections(1)
         self._appender: PostgresAppender | None = None
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
@@ -125,6 +126,7 @@ class PostgresJournal:
         await self.close()
         pool = self._pool = self._new_pool()
         self._rest = self._connections(max(self._settings.connections_max - 1, 1))
+        self._browsing = self._connections(1)
         try:
             created, server = await self._rest.prepare(lambda connection: self._prepare(connection, shards, copy_of))
             if created:
@@ -332,6 +334,10 @@ class PostgresJournal:
             max(limit, 0),
         )
         return [runs.run_of(row) for row in rows]
+
+    def browser(self) -> PostgresBrowser:
+        """Searches and counts for the console and the command line. They use one connection at a time."""
+        return PostgresBrowser(self._browsing.read)
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
         rows = await self._rest.read(runs.COUNT_RUNS)

@@ -51,7 +51,8 @@ _NEXT_STEP: Final = f"""SELECT type, phase, step FROM run WHERE (type, phase, st
 _COUNT_STEP: Final = "SELECT count(*) FROM run WHERE type = ? AND phase = ? AND step = ?"
 _NEWEST_RUNS: Final = """
     SELECT begun_us, stream FROM run WHERE type = ?1 AND phase = ?2 AND step = ?3
-        AND begun_us BETWEEN ?4 AND ?5 AND (begun_us < ?5 OR stream < ?6) AND instr(substr(CAST(stream AS BLOB), ?7), ?8)
+        AND begun_us BETWEEN ?4 AND ?5 AND (begun_us < ?5 OR stream < ?6)
+        AND instr(substr(CAST(stream AS BLOB), ?7), ?8)
     ORDER BY begun_us DESC, stream DESC LIMIT ?9"""
 _RUN: Final = "SELECT stream, phase, step, tries, why, begun_us, changed_us FROM run WHERE stream = ?"
 

@@ -48,6 +48,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import due, events, features, forms, members, outbox, rows, snapshots
 from actorkit.journal.sqlite.append import SqliteAppender
+from actorkit.journal.sqlite.browsing import SqliteBrowser
 from actorkit.journal.sqlite.errors import read_error
 from actorkit.journal.sqlite.migrations import Progress
 from actorkit.journal.sqlite.process import AppendHelper
@@ -328,6 +329,11 @@ class SqliteJournal:
         until_us = INT64_MAX if until_us is None else until_us
         asked = type, phase, step, until_us, *runs_after(step, after), max(limit, 0)
         return list(starmap(RunEntry, await self._read(READ_RUNS, asked)))
+
+    def browser(self) -> SqliteBrowser:
+        """Searches and counts for the console and the command line."""
+        self._open_writer()
+        return SqliteBrowser(self._file)
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
         return {(type, phase): count for type, phase, count in await self._read(COUNT_RUNS, ())}
