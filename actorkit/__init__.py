@@ -15,6 +15,7 @@ A line of this list imports only from lines below it, and siblings (``|``) never
 from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
+from actorkit.call_context import context, current_context
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
 from actorkit.errors import (
@@ -82,6 +83,8 @@ __all__ = [
     "by_range",
     "by_window",
     "command",
+    "context",
+    "current_context",
     "current_run",
     "dependency",
     "downcasts",

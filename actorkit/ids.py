@@ -7,13 +7,29 @@ hashing that name with BLAKE2b, never with ``hash()``, which differs between pro
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import NamedTuple, NewType
+from typing import Final, NamedTuple, NewType
+from zlib import crc32
 
 import msgspec
 
 from actorkit.errors import InvalidId
 
-__all__ = ["ENTITY_ID_MAX_CHARS", "ActorPath", "Epoch", "NodeId", "PersistenceId", "ShardId", "Trace", "shard_of"]
+__all__ = [
+    "ENTITY_ID_MAX_CHARS",
+    "LINK_BYTES",
+    "NO_TRACE",
+    "ActorPath",
+    "Epoch",
+    "NodeId",
+    "Origin",
+    "PersistenceId",
+    "ShardId",
+    "Trace",
+    "event_link",
+    "link_time_us",
+    "request_link",
+    "shard_of",
+]
 
 ShardId = NewType("ShardId", int)
 """0 to shards - 1."""
@@ -76,6 +92,43 @@ def shard_of(stream: str, shards: int) -> ShardId:
     return ShardId(int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big") % shards)
 
 
+LINK_BYTES: Final = 12
+
+
+class Origin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The context and the cause of a call. It is stored at the end of each event's metadata.
+
+    ``link`` must stay the last field: the stores index the last bytes of the metadata.
+    """
+
+    context: dict[str, str] = msgspec.field(default={}, name="c")
+    """The values of ``actorkit.context``. Never changed in place."""
+    parent: str = msgspec.field(default="", name="p")
+    """The id of the first event of the command that caused this call: ``type/id/version``."""
+    trace_state: str = msgspec.field(default="", name="s")
+    """The W3C ``tracestate`` that belongs to the call's ``traceparent``."""
+    link: bytes = msgspec.field(default=b"", name="l")
+    """The key under which the events are indexed: ``event_link`` of the parent, or else ``request_link``."""
+
+
+def event_link(event_id: str, time_us: int) -> bytes:
+    """Returns the index key of everything that an event directly caused.
+
+    The time comes first, so that new index entries are neighbours and a commit writes few pages.
+    """
+    return (time_us << 32 | crc32(event_id.encode())).to_bytes(LINK_BYTES, "big", signed=True)
+
+
+def link_time_us(link: bytes) -> int:
+    """Returns the time in an ``event_link``."""
+    return int.from_bytes(link, "big", signed=True) >> 32
+
+
+def request_link(request: str) -> bytes:
+    """Returns the index key of the commands that were called with this ``request`` in their context."""
+    return blake2b(request.encode(), digest_size=LINK_BYTES).digest()
+
+
 class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The place of a message in the story it belongs to."""
 
@@ -85,3 +138,12 @@ class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The id of the command that directly caused this one."""
     trace_parent: str = ""
     """A W3C Trace Context ``traceparent``, where one came in."""
+    origin: Origin | None = None
+
+    @property
+    def context(self) -> dict[str, str]:
+        return {} if self.origin is None else self.origin.context
+
+
+NO_TRACE: Final = Trace()
+"""The trace of a call that has no context and no cause."""

@@ -31,6 +31,12 @@ class InProgress(Protocol):
 
     made: list[Any]
     """The calls that its handler has made."""
+    nested_context: dict[str, str] | None
+    """The context inside an ``actorkit.context`` block of the handler."""
+
+    def context_values(self) -> dict[str, str]:
+        """Returns the context that applies to the handler now."""
+        ...
 
     def log_fields(self) -> Mapping[str, str]:
         """``entity``, ``command`` and ``trace``, asked for when a line is written; empty ones are left out."""

@@ -22,6 +22,7 @@ from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
+from actorkit.call_context import detached
 from actorkit.cluster.member import Member
 from actorkit.clustering import Clustering
 from actorkit.config import SystemSettings
@@ -210,7 +211,8 @@ class ActorSystem:
             self.node = NodeId(self.node.name, self._randomness.token(8).hex())
         self._leaving = self._has_served = False
         async with AsyncExitStack() as opened:
-            await self._start(opened)
+            with detached():
+                await self._start(opened)
             self._open = opened.pop_all()
 
     async def _start(self, opened: AsyncExitStack) -> None:

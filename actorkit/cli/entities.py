@@ -93,6 +93,7 @@ def history(entity: str, at: str | None, only_changes: bool | None, as_json: boo
             state = plain(past.state)
         async for entry in read_history(store, entity, entity_type, after=after, limit=None if at is None else 1):
             if is_run:
+                entry.fields.pop("cause", None)
                 entry.fields.update({name: _of_a_run(name, value) for name, value in entry.fields.items()})
             changed = None
             if state is not None:
@@ -182,6 +183,8 @@ def _for_people(entry: HistoryEntry, changed: list[Change] | None) -> str:
         f"{entry.version}  {entry.time:%Y-%m-%d %H:%M:%S.%f}Z  {what}",
         f"    by {entry.by} {entry.command}{cause}",
     ]
+    if entry.context:
+        lines.append(f"    context {_named(entry.context)}")
     if changed is not None:
         lines += [f"    {change}" for change in changed]
     elif entry.state is not None:

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, Type
 
 import msgspec
 
+from actorkit.call_context import capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
-from actorkit.ids import PersistenceId, Trace
+from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
 from actorkit.persistence.signatures import Signature
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
     from actorkit._util.deadlines import Bucket
 
-__all__ = ["NOWHERE", "NO_TRACE", "Call", "CallTarget", "Handler", "Kind", "Progress"]
+__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Kind", "Progress"]
 
 R = TypeVar("R")
 
@@ -49,10 +50,6 @@ class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
     name: str
     invoke: Any
     """The function, as ``Signature.taking_copies`` gives it."""
-
-
-NO_TRACE: Final = Trace()
-"""The trace of calls that come from outside and that no trace came in with."""
 
 
 class CallTarget(Protocol):
@@ -119,6 +116,7 @@ class Call(Coroutine[Any, Any, R]):
         args: tuple[Any, ...],
         key: str | None = None,
         deadline_s: float | None = None,
+        trace: Trace = NO_TRACE,
     ) -> None:
         """``args`` are as ``Signature.bind`` gives them; nobody changes them."""
         self.target = target
@@ -130,7 +128,7 @@ class Call(Coroutine[Any, Any, R]):
         self.progress: Progress = "made"
         self.attempt = 1
         """Greater than 1 when it may have been executed before: then it is looked up in the journal first."""
-        self.trace = NO_TRACE
+        self.trace = trace
         self.command_id = ""
         """The call's id: given once, however often the call is sent."""
         self.order = 0
@@ -153,6 +151,8 @@ class Call(Coroutine[Any, Any, R]):
     # ------------------------------------------------------------------------------------------------- as a coroutine
 
     def __await__(self) -> Generator[Any, Any, R]:
+        if self.trace is NO_TRACE:
+            self.trace = capture.trace()
         future = self.target.begin(self)
         # An answer that is there at once waits for the next turn of the loop, or such calls would starve others.
         return _after_others(future) if future.done() else future.__await__()

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from actorkit._compat.declarations import as_plain_handler
+from actorkit.call_context import capture
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler, Kind
@@ -80,7 +81,7 @@ class Method(Generic[P, R]):
         once where the arguments do not fit.
         """
         bound = self._handler.signature.bind(args, kwargs)
-        return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s)
+        return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s, capture.trace())
 
     def begin(self, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[R]:
         """Sends a call on its way, for whoever does not wait for it in a coroutine. The future ends as the call does.

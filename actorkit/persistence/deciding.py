@@ -7,16 +7,17 @@ decision is known by thread, and what a handler leaves behind (a task, another t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from traceback import format_tb
+from types import MappingProxyType
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from actorkit import logs
 from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected
-from actorkit.ids import PersistenceId
+from actorkit.ids import Origin, PersistenceId, Trace, event_link
 from actorkit.journal.protocols import NewEvent, Reminder, RunNote, Sending, Settlement
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
@@ -74,6 +75,8 @@ class Decision(msgspec.Struct, eq=False):
     over: bool = False
     effects: Sequence[Callable[[], None]] = ()
     """Messages to plain actors (deprecated), which leave with the reply."""
+    nested_context: dict[str, str] | None = None
+    """The context inside an ``actorkit.context`` block of the handler."""
 
     # ---------------------------------------------------------------------------------- what handlers use as `context`
 
@@ -97,6 +100,11 @@ class Decision(msgspec.Struct, eq=False):
         return self.call.key
 
     @property
+    def metadata(self) -> Mapping[str, str]:
+        """The values that the caller attached with ``actorkit.context``; read-only."""
+        return MappingProxyType(self.context_values())
+
+    @property
     def log(self) -> Any:
         """A structlog logger. Lines of a handler, whoever writes them, carry the entity, the command and the trace."""
         return logs.logger()
@@ -114,6 +122,17 @@ class Decision(msgspec.Struct, eq=False):
         """True if there is anything to store, besides how the call ended."""
         return bool(self.events or self.sends or self.reminders)
 
+    def context_values(self) -> dict[str, str]:
+        return self.call.trace.context if self.nested_context is None else self.nested_context
+
+    def caused(self) -> Trace:
+        """Returns the trace of a message, a reminder or a run that this command causes."""
+        trace, cause = self.call.trace, self.call.command_id
+        parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
+        state = "" if trace.origin is None else trace.origin.trace_state
+        origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))
+        return Trace(trace.correlation or cause, cause, trace.trace_parent, origin)
+
     def stored(self, call: object) -> tuple[str, bytes]:
         """The stream that a call of the handler's goes to, and the call as it is stored."""
         if not isinstance(call, Call):
@@ -123,10 +142,11 @@ class Decision(msgspec.Struct, eq=False):
         if call.key is not None or call.deadline_s is not None:
             raise ValueError(f"{call!r} acts once and is delivered for certain: it takes no key and no deadline")
         call.close()
-        target, signature, cause, trace = str(call.pid), call.handler.signature, self.call.command_id, self.call.trace
+        target, signature, trace = str(call.pid), call.handler.signature, self.caused()
         digest = signature.digest(call.args) if signature.may_be_cut else b""
-        origin = trace.correlation or cause, cause, trace.trace_parent
-        return target, encode_stored_call(StoredCall(target, call.handler.name, call.encoded_args, *origin, 0, digest))
+        causes = trace.correlation, trace.causation, trace.trace_parent
+        stored = StoredCall(target, call.handler.name, call.encoded_args, *causes, 0, digest, trace.origin)
+        return target, encode_stored_call(stored)
 
     def run(self, actor: Any) -> None:
         """Runs the handler; ``reply`` or ``ending`` is then what its caller gets."""

@@ -37,7 +37,7 @@ from actorkit.persistence.deciding import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
-from actorkit.persistence.records import Metadata, decode_metadata, encode_metadata, encode_outcome, encode_rejection
+from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.repetitions import Repetitions, first_answer
 from actorkit.persistence.services import EntityServices, ShardOwnership
@@ -314,9 +314,7 @@ class Entity:
     def _append(self, decision: Decision, outcome: bytes | None) -> Append:
         """Returns what is to be stored of a decision."""
         call, events, forms = decision.call, decision.events, self.services.forms
-        trace, id = call.trace, call.command_id
         stamp = self.services.stamps.next(decision.time_us)
-        metadata = Metadata(id, call.handler.name, trace.correlation or id, trace.causation, trace.trace_parent, stamp)
         self.time_us = decision.time_us
         if forms.lowered:
             forms.check_lowered(self.pid.type, events)
@@ -331,7 +329,7 @@ class Entity:
             self.sequence - len(events),
             tuple(events),
             decision.time_us,
-            encode_metadata(metadata),
+            metadata_of(call.command_id, call.handler.name, call.trace, stamp),
             call.key,
             outcome,
             tuple(decision.sends) if decision.sends else (),

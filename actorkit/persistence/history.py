@@ -80,6 +80,8 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """The call's idempotency key."""
     state: Any = None
     """The state after it; ``None`` where the entity's class is not known."""
+    context: dict[str, str] = {}
+    """The values that the caller attached with ``actorkit.context``."""
 
 
 async def read_history(
@@ -120,6 +122,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> Hist
         command=metadata.command_id,
         cause=metadata.causation,
         key=record.key,
+        context=metadata.context,
         state=None if entity_type is None else plain(state),
     )
 

@@ -65,7 +65,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         call: Call[Any] = Call(NOWHERE, delivery.pid, handler, args)
         call.progress = "running"
         call.command_id = f"{sender}:{number:x}" if reminder is None else f"{sender}:{reminder}:{number:x}"
-        call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent)
+        call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent, stored.origin)
         yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0])
 
 

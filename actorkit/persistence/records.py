@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import Rejected
+from actorkit.ids import Origin, Trace
 from actorkit.persistence.untyped import restored, tagged
 
 __all__ = [
@@ -24,6 +25,7 @@ __all__ = [
     "encode_outcome",
     "encode_rejection",
     "encode_stored_call",
+    "metadata_of",
     "stamp_of",
 ]
 
@@ -38,6 +40,12 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     trace_parent: str = ""
     stamp: int = 0
     """The node's hybrid logical clock: greater than the stamp of every cause. 0 in records of earlier releases."""
+    origin: Origin | None = None
+    """Must stay the last field, because the stores index its last bytes. Add new fields to ``Origin``."""
+
+    @property
+    def context(self) -> dict[str, str]:
+        return {} if self.origin is None else self.origin.context
 
 
 class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
@@ -69,6 +77,7 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of times that a reminder's command has failed."""
     digest: bytes = b""
     """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
+    origin: Origin | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -80,6 +89,12 @@ encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
 decode_stored_call: Callable[[bytes], StoredCall] = msgspec.msgpack.Decoder(StoredCall).decode
 decode_metadata: Callable[[bytes], Metadata] = msgspec.msgpack.Decoder(Metadata).decode
 decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(CommandOutcome, ext_hook=restored).decode
+
+
+def metadata_of(command_id: str, handler: str, trace: Trace, stamp: int) -> bytes:
+    """Encodes the ``Metadata`` of a command. A command without an origin takes no byte for it."""
+    fields = command_id, handler, trace.correlation or command_id, trace.causation, trace.trace_parent, stamp
+    return _encoder.encode(fields if trace.origin is None else (*fields, trace.origin))
 
 
 def stamp_of(metadata: bytes) -> int:

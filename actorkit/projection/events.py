@@ -39,6 +39,11 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
     shard: int
     position: int
     """The event's position in the shard's log. Later events of the shard have greater ones, and come later."""
+    context: Mapping[str, str] = {}
+    """The values that the caller attached with ``actorkit.context``."""
+
+    def __hash__(self) -> int:
+        return hash((self.shard, self.position))
 
     @property
     def id(self) -> str:
@@ -172,4 +177,5 @@ def cause_of(record: Recorded) -> Cause:
     """The origin of a stored event."""
     type, _, id = record.stream.partition("/")
     metadata, time = decode_metadata(record.metadata), datetime.fromtimestamp(record.time_us / 1e6, UTC)
-    return Cause(type, id, record.sequence, time, metadata.handler, metadata.command_id, record.shard, record.position)
+    by, command = metadata.handler, metadata.command_id
+    return Cause(type, id, record.sequence, time, by, command, record.shard, record.position, metadata.context)

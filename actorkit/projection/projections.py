@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
 from actorkit._util.bare_loop import BareLoop
+from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.protocols import KeptStore, Store
@@ -110,7 +111,8 @@ class Projections:
         except BaseException:
             await self._close()
             raise
-        self._tasks = [asyncio.create_task(each.run()) for each in self._projectors.values()]
+        with detached():
+            self._tasks = [asyncio.create_task(each.run()) for each in self._projectors.values()]
         return self
 
     async def _prepare(self) -> None:

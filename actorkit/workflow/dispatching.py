@@ -12,8 +12,8 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.backoff import backoff_s
+from actorkit.call_context import ambient
 from actorkit.errors import IdempotencyKeyReused, Rejected, StepFailed
-from actorkit.ids import Trace
 from actorkit.persistence.calls import Call
 from actorkit.workflow.dependencies import step_dependencies
 from actorkit.workflow.history import Activity
@@ -329,8 +329,7 @@ class Dispatcher:
         is_command = step.is_command
         key = self._key_of(step) if is_command else None
         deadline_s = asked.deadline_s or services.settings.call_deadline_s
-        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s)
-        call.trace = Trace(self._stream, self._stream)
+        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s, step.trace)
         if is_command:
             call.driver = self._driver
             if job.failed or self._dropped or step.asked_at < self.surely_new:
@@ -395,6 +394,7 @@ class Dispatcher:
 
     async def _run_function(self, job: _Job, work: FunctionCall) -> object:
         """Runs a function with effects outside, at least once."""
+        ambient.set(job.step.trace)
         under_key.set(partial(self._key_of, job.step))
         publisher.set(partial(self._publish, job, job.failed))
         step_dependencies.set(self._services.dependencies)

@@ -15,11 +15,12 @@ import msgspec
 import structlog
 
 from actorkit.errors import CallError, EventError, JournalError
-from actorkit.ids import PersistenceId
+from actorkit.ids import PersistenceId, Trace
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import check_size
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.body_loop import NEVER_US
+from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.dispatching import Dispatcher
@@ -188,7 +189,9 @@ class Drive:
                 f"it has version {began.version}, and this node has version {workflow.version} of {workflow.name}: "
                 "it waits for a node with the newer code"
             )
-        execution = Execution(self._stream, began.now_us, rules=rules)
+        trace = trace_of_run(self._stream, began.cause)
+        self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
+        execution = Execution(self._stream, began.now_us, rules=rules, trace=trace)
         try:
             body = workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
         except TypeError as error:

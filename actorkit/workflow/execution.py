@@ -25,8 +25,9 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
+from actorkit.call_context import ambient
 from actorkit.errors import Rejected, RunCancelled
-from actorkit.ids import PersistenceId
+from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.body_loop import BodyLoop, body_loop
@@ -119,7 +120,7 @@ class Again(BaseException):
 class Execution(Follower):
     """One body: begun once, then told one outcome after the other."""
 
-    def __init__(self, name: str, now_us: int, *, rules: int = RULES) -> None:
+    def __init__(self, name: str, now_us: int, *, rules: int = RULES, trace: Trace = NO_TRACE) -> None:
         """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
         self.rules = rules
         self.loop = BodyLoop(self, name, rules)
@@ -167,15 +168,17 @@ class Execution(Follower):
         self._defect_at = -1
         self._is_cancelled_late = False
         """True if a cancellation came after the function had ended, while its tasks and compensations wound up."""
+        self._trace = trace
         self._context = Context()
+        self._context.run(ambient.set, trace)
         self._main: asyncio.Task[Any] | None = None
 
     # ------------------------------------------------------------------------------------------------- what it is told
 
     def run(self, body: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
         """Runs the body until it waits. ``cancelled``: it was told that before anything else, and never begins."""
-        self._main = self.loop.create_task(body, context=Context())
-        self._main.add_done_callback(self._returned)
+        self._main = self.loop.create_task(body, context=self._context.copy())
+        self._main.add_done_callback(self._returned, context=self._context.copy())
         if cancelled:
             self.told = self.rests_on = 1
             self._main.cancel()
@@ -323,6 +326,9 @@ class Execution(Follower):
         number = self._counts[name] = self._counts.get(name, 0) + 1
         step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.rests_on)
         step.asked_at, step.committed = self.told, self.committed
+        trace = work.trace if isinstance(work, Call) else ambient.get()
+        # A call may have been made outside of the function, where the context is that of another caller.
+        step.trace = trace if trace.correlation == self._trace.correlation else self._trace
         step.future.add_done_callback(partial(self._awaited, step), context=self._context)
         self.open[name, number] = step
         self._asked.append(step)

@@ -21,6 +21,7 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
+from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.outcomes import refusal_as_stored
 from actorkit.workflow.records import (
     PIECE_BYTES,
@@ -227,7 +228,8 @@ class RunHistory(
         if not state.phase or state.is_over:
             self._begin(beginning)
             return
-        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, state.next is not None))
+        repeated, cause = state.next is not None, encode_cause(self.context.caused())
+        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
         if not state.committed and not _has_cancel(state.signals):
             self.emit(Signalled("", b"", b"", self.context.now_us))
         self._wake()
@@ -417,7 +419,7 @@ class RunHistory(
             return False
         refusal = to.refusal if to.again is None else refusal_as_stored(RunCancelled("the run was replaced"))
         self.emit(Ended(to.result, refusal))
-        self._begin(replacement)
+        self._begin(replacement, self.state.next_cause)
         return True
 
     def _waits_about_others(self, name: str, about: bytes) -> bool:
@@ -435,10 +437,11 @@ class RunHistory(
             name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
         )
 
-    def _begin(self, beginning: Beginning) -> None:
+    def _begin(self, beginning: Beginning, cause: bytes | None = None) -> None:
+        cause = encode_cause(self.context.caused()) if cause is None else cause
         seed = int(self.context.new_id()[:16], 16) >> 1
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
-        self.emit(Began(version, arguments, digest, seed, self.version + 1, self.context.now_us, RULES))
+        self.emit(Began(version, arguments, digest, seed, self.version + 1, self.context.now_us, RULES, cause))
         self._wake()
 
     def _wake(self) -> None:

@@ -109,6 +109,8 @@ class Began(Event):
     """The event's own sequence."""
     now_us: int
     rules: int = added(default=1)
+    cause: bytes = added(default=b"")
+    """The context and the cause of the run, as ``causes.encode_cause`` writes them."""
 
 
 class Told(Event):
@@ -150,6 +152,8 @@ class Superseded(Event):
     digest: bytes
     repeated: bool = added(default=False)
     """True if it takes the place of an earlier replacement that has not begun."""
+    cause: bytes = added(default=b"")
+    """The ``cause`` of the replacement."""
 
 
 class Signalled(Event):
@@ -245,6 +249,7 @@ class RunState(State):
     said: int = 0
     next: Beginning | None = None
     """The next beginning, for when the run has ended."""
+    next_cause: bytes = b""
     next_signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     result: bytes = b""
     refusal: bytes = b""
@@ -289,6 +294,7 @@ class RunState(State):
     @applies(Superseded)
     def supersede(self, event: Superseded) -> None:
         self.next, self.next_signals = Beginning(event.version, event.arguments, event.digest), []
+        self.next_cause = event.cause
 
     @applies(Committed)
     def commit(self, _: Committed) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
 
+from actorkit.call_context import capture
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import Method
@@ -181,7 +182,7 @@ class RunReference(Generic[P, R]):
 
     def _call(self, name: str, *args: object) -> Coroutine[Any, Any, Any]:
         # These arguments are made here, of what has been checked already.
-        return Call(self._target, self._pid, HANDLERS[name], args)
+        return Call(self._target, self._pid, HANDLERS[name], args, trace=capture.trace())
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"

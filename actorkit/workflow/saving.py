@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import structlog
 
-from actorkit.ids import PersistenceId
+from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
 from actorkit.workflow.execution import Execution
@@ -39,6 +39,7 @@ class Saver:
         self._driver = driver
         self._tail = tail
         self.began_at = 0
+        self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that are stored."""
         self.commit_is_stored = False
@@ -136,7 +137,7 @@ class Saver:
         self._outcomes, self._outcomes_bytes, self._heard, self._attempts, self._after_stored = [], 0, [], {}, []
         self.is_wanted = False
         self.in_flight += 1
-        call: Call[bool] = Call(self._region, self._pid, HANDLERS["advance"], (advance,))
+        call: Call[bool] = Call(self._region, self._pid, HANDLERS["advance"], (advance,), trace=self.trace)
         # The history rejects the call if another node executes the run by now.
         call.driver = self._driver
         self._region.begin(call).add_done_callback(confirmed)

@@ -9,7 +9,7 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar
 import msgspec
 
 from actorkit.errors import StepFailed
-from actorkit.ids import PersistenceId
+from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
@@ -69,6 +69,7 @@ class Step(Generic[T]):
         "rests_on",
         "settled",
         "suspect",
+        "trace",
         "value",
         "work",
     )
@@ -103,6 +104,7 @@ class Step(Generic[T]):
         """True if the function asked for it in an ``except`` or ``finally`` block that an error had reached."""
         self.suspect: object = None
         """Set if that error may be a defect on its way out: a key for the place in the code."""
+        self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
         self.value: T | None = None
         self.settled: asyncio.Future[None] | None = None

@@ -1,0 +1,134 @@
+"""The context of calls: who made them, and for which request.
+
+The context is attached to a call when user code makes it, and travels in the call's ``Trace`` from then on. The
+library's own callbacks and tasks inherit context variables from arbitrary callers, so they never read ``ambient``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from types import MappingProxyType
+from typing import Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from actorkit.ids import NO_TRACE, Origin, Trace, request_link
+from actorkit.logs import here
+
+__all__ = ["ambient", "capture", "context", "current_context", "detached", "with_values"]
+
+KEYS_MAX: Final = 16
+SIZE_MAX_BYTES: Final = 1024
+"""The limit for all keys and values together, in UTF-8. Every event stores them."""
+
+ambient: Final[ContextVar[Trace]] = ContextVar("actorkit_trace", default=NO_TRACE)
+"""The trace of the calls that user code makes here."""
+
+
+class _Capture:
+    __slots__ = ("trace",)
+
+    def __init__(self) -> None:
+        self.trace: Callable[[], Trace] = ambient.get
+
+
+capture: Final = _Capture()
+"""``capture.trace()`` returns the trace for a new call. ``actorkit.otel`` replaces it to add the current span."""
+
+
+def context(**values: str | int | UUID | None) -> AbstractContextManager[None]:
+    """Attaches metadata to every call made inside a ``with`` block.
+
+    ::
+
+        with actorkit.context(user="u-17", request="r-9"):
+            await system.get(Order, "o-1").place(items)
+
+    The metadata is stored with the events of these calls, and passes on to the messages, reminders and workflow runs
+    that they cause. Read it with ``current_context()``, ``Cause.context`` or ``actorkit history``. ``actorkit trace``
+    finds calls by the value of ``request``.
+
+    Integers and UUIDs are stored as text. A nested block adds to the outer one, and ``None`` removes a key. Raises
+    ``TypeError`` for other values, and ``ValueError`` for more than 16 keys or 1,024 bytes in all.
+    """
+    return _entered({key: _text(key, value) for key, value in values.items()})
+
+
+def current_context() -> Mapping[str, str]:
+    """Returns the metadata of the current ``context`` block, handler, workflow function or step; empty if there is
+    none. The mapping is read-only."""
+    decision = here.decision
+    return MappingProxyType(ambient.get().context if decision is None else decision.context_values())
+
+
+@contextmanager
+def detached() -> Generator[None]:
+    """Keeps the caller's context from the background tasks that are started inside."""
+    token = ambient.set(NO_TRACE)
+    try:
+        yield
+    finally:
+        ambient.reset(token)
+
+
+def with_values(trace: Trace, values: dict[str, str]) -> Trace:
+    """Returns the trace with this context in place of its own."""
+    if values == trace.context:
+        return trace
+    origin = trace.origin or Origin()
+    link = origin.link if origin.parent else request_link(values["request"]) if "request" in values else b""
+    return replace(trace, origin=replace(origin, context=values, link=link))
+
+
+@contextmanager
+def _entered(changes: dict[str, str | None]) -> Generator[None]:
+    decision = here.decision
+    if decision is None:
+        outer = ambient.get()
+        token = ambient.set(with_values(outer, _merged(outer.context, changes)))
+        try:
+            yield
+        finally:
+            try:
+                ambient.reset(token)
+            except ValueError:
+                # Frameworks may enter and leave a generator's block in different copies of the context variables.
+                ambient.set(outer)
+        return
+    before, decision.nested_context = decision.nested_context, _merged(decision.context_values(), changes)
+    try:
+        yield
+    finally:
+        decision.nested_context = before
+
+
+def _text(key: str, value: object) -> str | None:
+    if value is None:
+        return None
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int | UUID) and not isinstance(value, bool):
+        return str(value)
+    raise TypeError(f"The context value {key!r} is a {type(value).__name__}. Pass a str, an int, a UUID or None.")
+
+
+def _merged(outer: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    values = {key: value for key, value in {**outer, **changes}.items() if value is not None}
+    if len(values) > KEYS_MAX:
+        raise ValueError(f"The context has {len(values)} keys, and the limit is {KEYS_MAX}. Remove some.")
+    sizes: dict[str, int] = {}
+    for key, value in values.items():
+        try:
+            sizes[key] = len(key.encode()) + len(value.encode())
+        except UnicodeEncodeError:
+            raise ValueError(f"The context value {key!r} cannot be encoded as UTF-8. Pass valid text.") from None
+    if (size := sum(sizes.values())) > SIZE_MAX_BYTES:
+        largest = max(sizes, key=sizes.__getitem__)
+        raise ValueError(
+            f"The context takes {size:,} bytes, and the limit is {SIZE_MAX_BYTES:,}. Its largest entry is "
+            f"{largest[:64]!r}. Pass an id in place of the data."
+        )
+    return values
