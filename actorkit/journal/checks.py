@@ -85,6 +85,8 @@ def note_run(rows: dict[str, Row], append: Append) -> None:
     That is stream, type, phase, step, begun_us, changed_us, tries, why, and the shard if it is active.
     """
     run, stream, time_us = append.run, append.stream, append.time_us
+    if append.origin is not None and append.origin.deletes:
+        rows.pop(stream, None)
     if run is None:
         return
     before = rows.get(stream)

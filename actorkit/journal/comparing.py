@@ -2,6 +2,8 @@
 
 A shard's log only grows, and every record carries its epoch, its time and the id of its command. So two logs agree up
 to some position and differ everywhere after it, and a binary search finds that position.
+
+Retention leaves only the epoch of a removed record. A fail-over raises the epoch, so that still tells the logs apart.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Gap, Gaps, gaps_in
 
 __all__ = ["Lag", "lag_of", "lost_records"]
 
@@ -41,7 +44,10 @@ async def lag_of(primary: Store, replica: Store) -> Lag:
             "a fail-over: `actorkit journal diff REPLICA PRIMARY` exports those records"
         )
     first_missing = {shard: head + 1 for shard, head in replicated.items() if head < wanted[shard]}
-    times_us = [record.time_us async for page in _pages_at(primary, first_missing) for record in page]
+    found = await _at(primary, first_missing)
+    times_us = [record.time_us for record in found.values() if isinstance(record, Recorded)]
+    for shard in [shard for shard, record in found.items() if not isinstance(record, Recorded)]:
+        times_us += [record.time_us for record in await primary.read_log(shard, after=replicated[shard], limit=1)]
     records = sum(wanted[shard] - replicated[shard] for shard in first_missing)
     return Lag(records, len(first_missing), min(times_us, default=0))
 
@@ -56,7 +62,7 @@ async def lost_records(old: Store, new: Store) -> AsyncIterator[Recorded]:
     common = await _last_common(old, new, {shard: min(head, new_heads[shard]) for shard, head in heads.items()})
     for shard, head in heads.items():
         for after in range(common[shard], head, _RECORDS_AT_ONCE):
-            for record in await _read(old, {shard: (after, min(after + _RECORDS_AT_ONCE, head))}):
+            for record in (await _read(old, {shard: (after, min(after + _RECORDS_AT_ONCE, head))}))[0]:
                 yield record
 
 
@@ -84,25 +90,34 @@ async def _last_common(one: Store, other: Store, ends: Mapping[int, int]) -> dic
 
 async def _differing(one: Store, other: Store, positions: Mapping[int, int]) -> set[int]:
     """Returns the shards in which the two stores have different records at the given position."""
-    found: set[int] = set()
-    async for page in _pages_at(one, positions):
-        others = await _read(other, {record.shard: (record.position - 1, record.position) for record in page})
-        found.update(record.shard for record, twin in zip(page, others, strict=True) if record != twin)
+    ones, others = await _at(one, positions), await _at(other, positions)
+    return {shard for shard, found in ones.items() if not _agree(found, others[shard])}
+
+
+def _agree(one: Recorded | Gap, other: Recorded | Gap) -> bool:
+    return one == other if isinstance(one, Recorded) and isinstance(other, Recorded) else one.epoch == other.epoch
+
+
+async def _at(store: Store, positions: Mapping[int, int]) -> dict[int, Recorded | Gap]:
+    """Reads the record or the gap at each shard's position. Position 0 has neither."""
+    ranges = [(shard, (position - 1, position)) for shard, position in positions.items() if position]
+    found: dict[int, Recorded | Gap] = {}
+    for start in range(0, len(ranges), _RECORDS_AT_ONCE):
+        records, gaps = await _read(store, dict(ranges[start : start + _RECORDS_AT_ONCE]))
+        found |= {gap.shard: gap for gap in gaps.all} | {record.shard: record for record in records}
     return found
 
 
-async def _pages_at(store: Store, positions: Mapping[int, int]) -> AsyncIterator[list[Recorded]]:
-    """Yields the record at each shard's position. Position 0 has none."""
-    ranges = [(shard, (position - 1, position)) for shard, position in positions.items() if position]
-    for start in range(0, len(ranges), _RECORDS_AT_ONCE):
-        yield await _read(store, dict(ranges[start : start + _RECORDS_AT_ONCE]))
-
-
-async def _read(store: Store, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+async def _read(store: Store, ranges: Mapping[int, tuple[int, int]]) -> tuple[list[Recorded], Gaps]:
+    """Reads the records of these ranges, and the gaps if any records are missing."""
     records = await store.read_logs(ranges)
-    if len(records) != sum(until - after for after, until in ranges.values()):
-        raise JournalUnavailable(
-            "records are missing below the end of a log. Either a server was restarted or rewound during the "
-            "comparison (try again), or its journal is damaged (run `actorkit journal verify`)"
-        )
-    return records
+    if len(records) == sum(until - after for after, until in ranges.values()):
+        return records, Gaps()
+    gaps = await gaps_in(store, ranges)
+    for shard, (after, until) in ranges.items():
+        if gaps.first_lost(shard, after, until, (record.position for record in records if record.shard == shard)):
+            raise JournalUnavailable(
+                "records are missing below the end of a log. Either a server was restarted or rewound during the "
+                "comparison (try again), or its journal is damaged (run `actorkit journal verify`)"
+            )
+    return records, gaps

@@ -1,21 +1,22 @@
 """Copying a journal into another one, whatever engines they are.
 
-Logs only grow. So they are copied shard by shard, and a run that was ended is gone on with where it was; also while
-nodes run, so that little is left for when they have stopped. What is owed, and the little else that there is, is copied
-then. In the end each row is read again on both sides and compared. Until then nobody else can open the copy: where
-journals have their generation, it has a negative number, by which it is known what it is a copy of.
+Logs grow only at the end. So they are copied shard by shard, and a run that was ended is gone on with where it was;
+also while nodes run, so that little is left for when they have stopped. What is owed, and the little else that there
+is, is copied then. In the end each row is read again on both sides and compared. Until then nobody else can open the
+copy: where journals have their generation, it has a negative number, by which it is known what it is a copy of.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import InboxStore, KeptStore, Row, ShardStatus
 
 __all__ = ["copy_journal"]
@@ -32,6 +33,9 @@ _TABLES: Final[dict[str, Row]] = {
     "release": (0,),
 }
 """All but the logs and what is made anew, each with a key before all that it has."""
+_ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
+_GAPS: Final[dict[str, Row]] = {"gap": (0,)}
+"""These two are copied only from a journal that has used deletion or retention. Others may lack the tables."""
 _NOBODY: Final = ""
 """A name that is no member's, used only to ask who the members are."""
 _ANNOUNCES_WITHIN_S: Final = 3.0
@@ -57,23 +61,26 @@ async def copy_journal(
         )
     shards = await source.status()
     await _begin(source, target)
+    # The copy has all records in its database, so it has no archive.
+    features = await source.features() - {"archive"}
+    for feature in sorted(features):
+        await target.use_feature(feature)
+    removes = not features.isdisjoint({"deletion", "retention"})
+    tables, gaps = (_TABLES | _ORIGINS, _GAPS) if removes else (_TABLES, {})
+    # Records that were removed since an earlier attempt go first, because a removed id may have new records.
+    await _copy_tables(source, target, gaps)
     copied = {shard.shard: shard.head for shard in await target.status()}
     done, total = sum(copied.values()), sum(shard.head for shard in shards)
     for shard in shards:
-        async for _, rows in _pages(_log(source, shard.shard), (shard.shard, copied[shard.shard]), 2):
+        async for _, rows in _pages(_log(source, shard.shard, shard.head), (shard.shard, copied[shard.shard]), 2):
             await target.add_rows("record", rows)
             done += len(rows)
             progress("copied", done, total)
     if users:
         return False
-    # The copy has all records in its database, so it has no archive.
-    for feature in sorted(await source.features() - {"archive"}):
-        await target.use_feature(feature)
     await target.clear_rows()
-    for table, first in _TABLES.items():
-        async for _, rows in _pages(_table(source, table), first, len(first)):
-            await target.add_rows(table, rows)
-    await _compare(source, target, shards, progress)
+    await _copy_tables(source, target, tables)
+    await _compare(source, target, shards, tables | gaps, progress)
     if _written(await source.status()) != _written(shards):
         raise JournalUnavailable("the journal was used while it was copied: stop who uses it, and copy the rest")
     if isinstance(source, InboxStore) and await source.last_posted():
@@ -81,6 +88,7 @@ async def copy_journal(
             "there are posted commands in the inbox of the journal, which are not copied: stop who posts them, let a "
             "node take them in, and copy the rest"
         )
+    await target.add_rows("head", [(shard.shard, shard.head) for shard in shards])
     await target.add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
     await target.add_rows("meta", [(b"generation", source.generation + 1)])
     return True
@@ -106,15 +114,25 @@ async def _begin(source: KeptStore, target: KeptStore) -> None:
         await target.add_rows("meta", [(b"generation", mark)])
 
 
+async def _copy_tables(source: KeptStore, target: KeptStore, tables: Mapping[str, Row]) -> None:
+    for table, first in tables.items():
+        async for _, rows in _pages(_table(source, table), first, len(first)):
+            await target.add_rows(table, rows)
+
+
 async def _compare(
-    source: KeptStore, target: KeptStore, shards: Sequence[ShardStatus], progress: Callable[[str, int, int], None]
+    source: KeptStore,
+    target: KeptStore,
+    shards: Sequence[ShardStatus],
+    tables: Mapping[str, Row],
+    progress: Callable[[str, int, int], None],
 ) -> None:
     done, total = 0, sum(shard.head for shard in shards)
     for shard in shards:
         first = (shard.shard, 0)
         done += await _compare_rows(_log(source, shard.shard), _log(target, shard.shard), first, f"shard {first[0]}")
         progress("compared", done, total)
-    for table, first in _TABLES.items():
+    for table, first in tables.items():
         await _compare_rows(_table(source, table), _table(target, table), first, table)
 
 
@@ -147,10 +165,10 @@ def _table(store: KeptStore, table: str) -> _Read:
     return lambda after, limit: store.read_rows(table, after=after, limit=limit)
 
 
-def _log(store: KeptStore, shard: int) -> _Read:
+def _log(store: KeptStore, shard: int, until: int = POSITION_MASK) -> _Read:
     async def read(after: Row, limit: int) -> Sequence[Row]:
         records = await store.read_log(shard, after=after[1], limit=limit)
-        return [tuple(map(_as_bytes, msgspec.structs.astuple(record))) for record in records]
+        return [tuple(map(_as_bytes, msgspec.structs.astuple(each))) for each in records if each.position <= until]
 
     return read
 

@@ -38,6 +38,7 @@ from actorkit.journal.protocols import (
     Gone,
     Held,
     NewEvent,
+    Origin,
     Presence,
     Recorded,
     Refused,
@@ -50,6 +51,7 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
     StreamStart,
 )
+from actorkit.journal.removal import Gap, Gaps, PendingOrigin, Removal
 
 __all__ = ["MemoryJournal"]
 
@@ -61,15 +63,20 @@ _Name: TypeAlias = tuple[str, str, bool]
 class _StoredShard:
     """One shard's lease and log, when its streams' reminders and lanes are due, and which runs are active."""
 
-    __slots__ = ("active", "due", "epoch", "log", "owner")
+    __slots__ = ("active", "due", "epoch", "head", "log", "owner")
 
     def __init__(self) -> None:
         self.epoch = 0
         self.owner = ""
+        self.head = 0
         self.log: list[Recorded] = []
         self.due: list[tuple[int, _Name]] = []
         """Sorted."""
         self.active: set[str] = set()
+
+    def index_after(self, position: int) -> int:
+        """The index in ``log`` of the first record after a position."""
+        return bisect_right(self.log, position, key=_position)
 
 
 class _DueRow:
@@ -85,12 +92,15 @@ class _DueRow:
 
 
 class _Stream:
-    """One stream's events, and its records that have a key."""
+    """One stream's events, its records without a sequence, and its records that have a key."""
 
-    __slots__ = ("events", "keyed", "newest")
+    __slots__ = ("events", "keyed", "newest", "outcomes", "removed")
 
     def __init__(self) -> None:
+        self.removed = 0
+        """The number of events that were removed from its beginning."""
         self.events: list[Recorded] = []
+        self.outcomes: list[Recorded] = []
         self.keyed: list[Recorded] = []
         """The records with a key, by time and then in the order of appending."""
         self.newest: dict[str, Recorded] = {}
@@ -102,6 +112,8 @@ class MemoryJournal:
     It may be closed and opened again by the same process, which finds everything as it was: that is how a test
     restarts a node.
     """
+
+    removes_records = True
 
     def __init__(self, *, payload_max_bytes: int = 1 << 20) -> None:
         self._capabilities = Capabilities(
@@ -127,6 +139,9 @@ class MemoryJournal:
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}
         self._releases: dict[str, int] = {}
         self._features: set[Feature] = set()
+        self._gaps = Gaps()
+        self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
+        """The time of each origin and whether it is pending, by stream and sequence."""
 
     @property
     def capabilities(self) -> Capabilities:
@@ -179,7 +194,9 @@ class MemoryJournal:
             return Gone()
         if leaves_record(append):
             self._record(append)
-        head = len(self._shards[append.shard].log)
+        if append.origin is not None:
+            self._add_origin(append, append.origin)
+        head = self._shards[append.shard].head
         first_in_lanes = bool(append.sends) and self._begins_lanes(append)
         self._owe(append, head)
         if append.run is not None:
@@ -197,10 +214,10 @@ class MemoryJournal:
         stream = self._streams.get(append.stream)
         if stream is None:
             stream = self._streams[append.stream] = _Stream()
-        records = self._records(append, append.expected, len(shard.log))
+        records = self._records(append, append.expected, shard.head)
+        shard.head += len(records)
         shard.log.extend(records)
-        if append.events:
-            stream.events.extend(records)
+        (stream.events if append.events else stream.outcomes).extend(records)
         if append.key is not None:
             insort(stream.keyed, records[-1], key=_time_us)
             stream.newest[append.key] = records[-1]
@@ -211,7 +228,7 @@ class MemoryJournal:
 
     def _conflicting(self, append: Append) -> Conflict | None:
         stream = self._streams.get(append.stream)
-        sequence = len(stream.events) if stream is not None else 0
+        sequence = stream.removed + len(stream.events) if stream is not None else 0
         fits = append.expected == sequence or (append.expected == ANY and not append.events)
         return None if fits else Conflict(sequence)
 
@@ -239,8 +256,9 @@ class MemoryJournal:
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         self._check_open()
-        found = self._streams.get(stream)
-        return found.events[max(after, 0) : max(after, 0) + max(limit, 0)] if found is not None else []
+        found = self._streams.get(stream, _NO_STREAM)
+        start = max(after - found.removed, 0)
+        return found.events[start : start + max(limit, 0)]
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         page = await self.read_stream(stream, after=after, limit=limit)
@@ -249,14 +267,16 @@ class MemoryJournal:
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
         self._check_open()
-        return self._shards[shard].log[max(after, 0) : max(after, 0) + max(limit, 0)]
+        start = self._shards[shard].index_after(after)
+        return self._shards[shard].log[start : start + max(limit, 0)]
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         self._check_open()
+        asked = ((self._shards[number], *ends) for number, ends in sorted(ranges.items()))
         return [
             record
-            for shard, (after, until) in sorted(ranges.items())
-            for record in self._shards[shard].log[max(after, 0) : max(until, 0)]
+            for shard, after, until in asked
+            for record in shard.log[shard.index_after(after) : shard.index_after(until)]
         ]
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
@@ -490,6 +510,81 @@ class MemoryJournal:
             del self._snapshots[stream][sequence]
         return len(found[: max(limit, 0)])
 
+    # ------------------------------------------------------------------------------------------------------ removal
+
+    def _add_origin(self, append: Append, origin: Origin) -> None:
+        stream = append.stream
+        self._origins.setdefault(stream, {})[origin.sequence] = append.time_us, True
+        if origin.deletes:
+            for name in list(self._due.get((stream, False), ())):
+                self._set_due((stream, name, False), None)
+            self._snapshots.pop(stream, None)
+            self._runs.pop(stream, None)
+            self._shards[append.shard].active.discard(stream)
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        self._check_open()
+        return [gap for shard, ends in sorted(ranges.items()) for gap in self._gaps.within(shard, *ends)]
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        self._check_open()
+        origins = self._origins.get(stream, {}).items()
+        return max((n for n, (time_us, _) in origins if n <= max_sequence and time_us <= max_time_us), default=0)
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        self._check_open()
+        found = (
+            PendingOrigin(time_us, stream, sequence)
+            for stream, origins in self._origins.items()
+            for sequence, (time_us, is_pending) in origins.items()
+            if is_pending and time_us <= until_us and stream.partition("/")[0] == type
+        )
+        return nsmallest(limit, (origin for origin in found if origin > after))
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        self._check_open()
+        return [each for each in self._streams.get(stream, _NO_STREAM).outcomes if after < each.position < before][
+            :limit
+        ]
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        self._check_open()
+        results = [self._remove(removal) for removal in removals]
+        for number in {each.shard for each, done in zip(removals, results, strict=True) if done and each.whole}:
+            shard = self._shards[number]
+            shard.head += 1
+            self._gaps.add(Gap(number, shard.head, shard.head, shard.epoch))
+        return results
+
+    def _remove(self, removal: Removal) -> bool:
+        name, shard, until = removal.stream, self._shards[removal.shard], removal.until
+        stream = self._streams.get(name)
+        positions = {position for gap in removal.gaps for position in range(gap.first, gap.last + 1)}
+        if stream is None or shard.epoch != removal.epoch:
+            return False
+        if any(self._gaps.at(removal.shard, position) for position in (removal.origin_position, *positions)):
+            return False
+        if removal.whole and any(record.position not in positions for record in chain(stream.events, stream.outcomes)):
+            return False
+        for gap in removal.gaps:
+            del shard.log[shard.index_after(gap.first - 1) : shard.index_after(gap.last)]
+            self._gaps.add(gap)
+        stream.removed = max(stream.removed, until)
+        for records in (stream.events, stream.outcomes, stream.keyed):
+            records[:] = [record for record in records if record.position not in positions]
+        stream.newest = {key: record for key, record in stream.newest.items() if record.position not in positions}
+        if name in self._snapshots:
+            self._snapshots[name] = {n: snapshot for n, snapshot in self._snapshots[name].items() if n > until}
+        self._origins[name] = {
+            n: (time_us, is_pending and not (removal.completes and n == until + 1))
+            for n, (time_us, is_pending) in self._origins.get(name, {}).items()
+            if n > until
+        }
+        if removal.whole:
+            del self._streams[name], self._origins[name]
+            self._snapshots.pop(name, None)
+        return True
+
     # ------------------------------------------------------------------------------------------- members and leases
 
     async def announce(
@@ -521,7 +616,7 @@ class MemoryJournal:
                 continue
             shard.epoch += 1
             shard.owner = owner
-            answers.append(Acquired(number, shard.epoch, len(shard.log)))
+            answers.append(Acquired(number, shard.epoch, shard.head))
         return answers
 
     def _owner(self, shard: _StoredShard) -> str:
@@ -538,7 +633,7 @@ class MemoryJournal:
         self._check_open()
         numbers = range(len(self._shards)) if shards is None else shards
         asked = ((number, self._shards[number]) for number in numbers)
-        return [ShardStatus(number, self._owner(shard), shard.epoch, len(shard.log)) for number, shard in asked]
+        return [ShardStatus(number, self._owner(shard), shard.epoch, shard.head) for number, shard in asked]
 
     # -------------------------------------------------------------------------------------------------------- forms
 
@@ -567,6 +662,10 @@ class MemoryJournal:
 
 
 _NO_STREAM = _Stream()
+
+
+def _position(record: Recorded) -> int:
+    return record.position
 
 
 def _time_us(record: Recorded) -> int:

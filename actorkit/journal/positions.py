@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["POSITION_BITS", "POSITION_MASK"]
+__all__ = ["POSITION_BITS", "POSITION_MASK", "log_ranges"]
 
 POSITION_BITS: Final = 40
 """``record.log`` is ``shard << 40 | position``."""
 
 POSITION_MASK: Final = (1 << POSITION_BITS) - 1
+
+
+def log_ranges(ranges: Mapping[int, tuple[int, int]]) -> list[tuple[int, int]]:
+    """Turns ranges of positions by shard into ascending ranges of ``record.log``, and leaves out the empty ones."""
+    return [
+        ((shard << POSITION_BITS) + max(after, 0), (shard << POSITION_BITS) + min(until, POSITION_MASK))
+        for shard, (after, until) in sorted(ranges.items())
+        if max(after, 0) < until
+    ]

@@ -14,6 +14,8 @@ long as it has messages.
 A run of a workflow is a stream, too. What it does stands in its events; how far it is stands also in the **table of
 runs**, one row each, written by its appends: so runs are found by phase, step and age without reading any of them.
 
+Retention may remove records later. The holes that it leaves are listed: see ``actorkit.journal.removal``.
+
 Every append carries the shard's epoch and is refused inside the atomic step that would store it if the shard has
 another epoch by then (the fencing token of Kleppmann, "How to do distributed locking", 2016; Chubby's sequencers).
 """
@@ -51,6 +53,7 @@ __all__ = [
     "Lane",
     "MemberStore",
     "NewEvent",
+    "Origin",
     "Posted",
     "Presence",
     "Recorded",
@@ -177,6 +180,15 @@ class EventForm(NamedTuple):
     """The number of the program that has stored it first, as ``enter_release`` gives it."""
 
 
+class Origin(NamedTuple):
+    """Says that an event of the append replaces all earlier ones of its stream. See ``actorkit.journal.removal``."""
+
+    sequence: int
+    deletes: bool
+    """True if the stream's snapshots, its reminders and its row in the table of runs are deleted. That happens after
+    the append's settlement, and before its own reminders and its note are stored."""
+
+
 ANY: Final = -1
 """``Append.expected`` of what is no decision of the stream, so that its sequence is not checked; without events."""
 
@@ -217,6 +229,8 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The forms of its events that may not be stored yet. One that is there already stays as it is."""
     run: RunNote | None = None
     """The stream's row in the table of runs from now on; ``None``: what it said before, if anything."""
+    origin: Origin | None = None
+    """Only for a ``RemovalStore``, and only after ``use_feature``."""
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -733,7 +747,8 @@ class KeptStore(Store, Protocol):
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
         """Adds rows in one transaction; those of ``meta`` and ``shard`` replace the ones that are there. Those of
-        ``record`` are as ``Recorded``, of one shard, and follow what it has."""
+        ``record`` are as ``Recorded``, of one shard, and follow what it has. Those of ``gap`` replace the gaps and
+        records that they cover. Those of ``head`` set the head of a shard."""
         ...
 
     async def clear_rows(self) -> None:

@@ -1,8 +1,9 @@
 """Survey: reads all that a journal has, once, and says how much there is of what, and what is wrong with it.
 
 What cannot be is that positions of a shard or events of a stream are missing, doubled or out of order, that an older
-owner has written after a newer one, that time goes back within a stream, or that an event is no MessagePack. Nodes may
-run meanwhile: what they add is not looked at. Memory: some 100 bytes for each entity of one shard.
+owner has written after a newer one, that time goes back within a stream, or that an event is no MessagePack. Positions
+that retention has removed are not missing. Nodes may run meanwhile: what they add is not looked at. Memory: some 100
+bytes for each entity of one shard.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final
 import msgspec
 
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
 __all__ = ["Survey", "TypeSurvey", "survey"]
 
@@ -54,28 +56,65 @@ async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Sur
     found = Survey()
     shards = await store.status()
     total = sum(shard.head for shard in shards)
+    done = 0
     gapless = store.capabilities.gapless_positions
     for shard in shards:
         position, epoch = 0, 0
         streams: dict[str, _SurveyedStream] = {}
+        has_gaps = False
         while position < shard.head and (page := await store.read_log(shard.shard, after=position, limit=_PAGE)):
+            gaps = Gaps()
+            if gapless and page[-1].position - position > len(page):
+                gaps = await gaps_in(store, {shard.shard: (position, page[-1].position)})
             for record in page:
                 if record.position > shard.head:
+                    page = [each for each in page if each.position <= shard.head]
                     break
                 where = f"shard {shard.shard}, position {record.position} ({record.stream}, event {record.sequence})"
                 if gapless and record.position != position + 1:
-                    _add(found, f"{where}: positions {position + 1} to {record.position - 1} are missing")
+                    has_gaps = has_gaps or bool(gaps.all)
+                    if lost := gaps.first_lost(shard.shard, position, record.position - 1):
+                        _add(found, f"{where}: positions {lost[0]} to {lost[1]} are missing")
+                if has_gaps:
+                    await _skip_removed(store, record, streams, found)
                 if record.epoch < epoch:
                     _add(found, f"{where}: written under epoch {record.epoch}, after epoch {epoch}")
                 position, epoch = record.position, max(epoch, record.epoch)
                 for fault in _look_at(record, found, streams):
                     _add(found, f"{where}: {fault}")
-            position = page[-1].position
             found.records += len(page)
-            progress("read", min(found.records, total), total)
+            progress("read", done + position, total)
+            if not page:
+                break
         if position < shard.head:
-            _add(found, f"shard {shard.shard}: its last record is missing, at position {shard.head}")
+            gaps = await gaps_in(store, {shard.shard: (position, shard.head)})
+            if lost := gaps.first_lost(shard.shard, position, shard.head):
+                which = "its last record" if lost[1] == shard.head else "a record"
+                _add(found, f"shard {shard.shard}: {which} is missing, at position {lost[1]}")
+        done += shard.head
     return found
+
+
+async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream], found: Survey) -> None:
+    """Lets a record follow missing events if an origin makes them needless, or if it has been removed too by now."""
+    if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
+        return
+    if await newest_origin(store, record.stream, None, None) < record.sequence:
+        gaps = await gaps_in(store, {record.shard: (record.position - 1, record.position)})
+        if not gaps.all:
+            return
+    _stream_of(record, found, streams)[1].sequence = record.sequence - 1
+
+
+def _stream_of(
+    record: Recorded, found: Survey, streams: dict[str, _SurveyedStream]
+) -> tuple[TypeSurvey, _SurveyedStream]:
+    of_type = found.types.setdefault(record.stream.partition("/")[0], TypeSurvey())
+    stream = streams.get(record.stream)
+    if stream is None:
+        stream = streams[record.stream] = _SurveyedStream()
+        of_type.entities += 1
+    return of_type, stream
 
 
 def _add(found: Survey, fault: str) -> None:
@@ -85,11 +124,7 @@ def _add(found: Survey, fault: str) -> None:
 
 def _look_at(record: Recorded, found: Survey, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
     """Counts a record, and says what is wrong with it."""
-    of_type = found.types.setdefault(record.stream.partition("/")[0], TypeSurvey())
-    stream = streams.get(record.stream)
-    if stream is None:
-        stream = streams[record.stream] = _SurveyedStream()
-        of_type.entities += 1
+    of_type, stream = _stream_of(record, found, streams)
     of_type.content_bytes += len(record.payload)
     if record.outcome:
         try:

@@ -48,6 +48,11 @@ class CausalReader:
             if not self._merge(merged, first, self._unread(second)):
                 return merged
 
+    def ends(self) -> dict[int, Cursor]:
+        """How far each shard was read whose records have all been returned. That may be past records that retention
+        has removed."""
+        return {shard: at for shard, at in self._read_until.items() if at.digest and not self._buffers[shard]}
+
     async def _second_heads(self, first: Mapping[int, int]) -> Mapping[int, int]:
         return await heads_of(self._store)
 
@@ -70,7 +75,7 @@ class CausalReader:
         self._read_until |= {shard: Cursor(position) for shard, position in until.items()}
         for page in pages:
             buffers[page.shard] += page.records
-            if page.last.position == until[page.shard]:
+            if page.last.position >= until[page.shard]:
                 self._read_until[page.shard] = page.last
 
     def _merge(self, merged: list[Recorded], first: Mapping[int, int], unread: set[int]) -> bool:

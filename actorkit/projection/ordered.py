@@ -50,12 +50,16 @@ class OrderedProjector(Projector):
             self._merged = CausalReader(self._source.store, self._cursors, self._settings.events_max)
         records = await self._merged.next()
         pages: list[Page] = []
-        if records:
+        if records or self._passed():
             async with self._progress.writing() as db:
                 pages = await self._apply(db, records)
         self._moved(pages)
-        self._is_stale |= sum(len(page.records) for page in pages) < len(records)
+        self._is_stale |= sum(len(page.records) for page in pages) < len(records) or bool(self._passed())
         return len(records) == self._settings.events_max
+
+    def _passed(self) -> dict[int, Cursor]:
+        """The cursors that are ahead of the stored ones once the whole batch is consumed."""
+        return {shard: at for shard, at in self._merged.ends().items() if at.position > self._cursors[shard].position}
 
     def _is_blocked(self, letters: Sequence[Letter]) -> bool:
         return not all(map(self._letters.is_due, letters))
@@ -81,7 +85,10 @@ class OrderedProjector(Projector):
         by_shard: dict[int, list[Recorded]] = {}
         for record in consumed:
             by_shard.setdefault(record.shard, []).append(record)
-        pages = [Page(shard, self._cursors[shard], Cursor.at(some[-1]), some) for shard, some in by_shard.items()]
+        lasts = {shard: Cursor.at(some[-1]) for shard, some in by_shard.items()}
+        if failure is None:
+            lasts |= self._passed()
+        pages = [Page(shard, self._cursors[shard], last, by_shard.get(shard, [])) for shard, last in lasts.items()]
         return await self._move(db, pages) if pages else []
 
     async def _settle(

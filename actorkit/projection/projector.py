@@ -187,7 +187,7 @@ class Projector:
 
     def _moved(self, pages: Sequence[Page]) -> None:
         """Takes note of the pages that were committed."""
-        oldest_us = min((page.records[0].time_us for page in pages), default=None)
+        oldest_us = min((page.records[0].time_us for page in pages if page.records), default=None)
         _LAG.labels(self._output.name).set(0 if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6))
         if pages:
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))

@@ -2,6 +2,8 @@
 
 A cursor holds a position and a digest of the record there. Every read begins with that record, so a journal that was
 restored, or that lost commits in a fail-over, is noticed even after it has grown past the cursor again.
+
+Records that retention has removed are skipped. A cursor that rests on one holds the gap's epoch as its digest.
 """
 
 from __future__ import annotations
@@ -11,12 +13,15 @@ from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from itertools import groupby
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Gap, Gaps, gaps_in
 
 __all__ = ["BrokenLog", "Cursor", "Page", "ShardReader", "check_cursors", "heads_of", "read_pages"]
+
+_REMOVED: Final = "removed-"
 
 
 class Cursor(NamedTuple):
@@ -32,6 +37,10 @@ class Cursor(NamedTuple):
         digest = blake2b(head + record.metadata + record.payload, digest_size=8).hexdigest()
         return cls(record.position, f"{record.position}:{digest}")
 
+    @classmethod
+    def in_gap(cls, gap: Gap, position: int) -> Cursor:
+        return cls(position, f"{position}:{_REMOVED}{gap.epoch}")
+
     @property
     def digested(self) -> int:
         """The position of the record that ``digest`` describes, or 0."""
@@ -39,7 +48,7 @@ class Cursor(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The records of one shard that follow a cursor."""
+    """The records of one shard that follow a cursor. There may be none, if retention has removed them."""
 
     shard: int
     after: Cursor
@@ -61,7 +70,10 @@ async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[in
 
 
 async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:
-    """Reads the shards of ``until`` from their cursors up to these positions. Raises ``BrokenLog``."""
+    """Reads the shards of ``until`` from their cursors up to these positions, and on to the end of a gap there.
+
+    Raises ``BrokenLog``.
+    """
     try:
         return await _read_pages(store, cursors, until)
     except BrokenLog as broken:
@@ -75,29 +87,36 @@ async def _read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mappin
     ranges = {shard: (max(cursors[shard].position - 1, 0), end) for shard, end in until.items()}
     read = await store.read_logs(ranges) if ranges else []
     found = {shard: list(some) for shard, some in groupby(read, attrgetter("shard"))}
+    short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
+    gaps = await gaps_in(store, short)
     pages: list[Page] = []
     for shard, (start, end) in ranges.items():
         cursor, records = cursors[shard], found.get(shard, [])
-        if store.capabilities.gapless_positions and len(records) != end - start:
-            raise BrokenLog("gap", shard, cursor, _first_gap(shard, records, start, end))
+        if store.capabilities.gapless_positions and shard in short:
+            _check_complete(shard, cursor, gaps.first_lost(shard, start, end, (each.position for each in records)))
         before = records.pop(0) if records and records[0].position == cursor.position else None
-        if 0 < cursor.position == cursor.digested and (before is None or Cursor.at(before) != cursor):
+        if 0 < cursor.position == cursor.digested and not _is_at(shard, cursor, before, gaps):
             text = f"record {cursor.position} of shard {shard} is not the one that it consumed"
             raise BrokenLog("diverged", shard, cursor, f"{text}, so the journal was restored or has lost commits")
-        if records:
+        if (gap := gaps.at(shard, end)) is not None and end > cursor.position:
+            pages.append(Page(shard, cursor, Cursor.in_gap(gap, gap.last), records))
+        elif records:
             pages.append(Page(shard, cursor, Cursor.at(records[-1]), records))
     return pages
 
 
-def _first_gap(shard: int, records: Sequence[Recorded], start: int, end: int) -> str:
-    missing, following = start + 1, end + 1
-    for record in records:
-        if record.position != missing:
-            following = record.position
-            break
-        missing += 1
-    which = f"record {missing} is" if following == missing + 1 else f"records {missing} to {following - 1} are"
-    return f"the log of shard {shard} has a gap: {which} missing"
+def _is_at(shard: int, cursor: Cursor, record: Recorded | None, gaps: Gaps) -> bool:
+    """True if the log has at the cursor what it had when the cursor was moved there, or has removed that record."""
+    if record is not None:
+        return Cursor.at(record) == cursor
+    gap = gaps.at(shard, cursor.position)
+    return gap is not None and (_REMOVED not in cursor.digest or Cursor.in_gap(gap, cursor.position) == cursor)
+
+
+def _check_complete(shard: int, cursor: Cursor, lost: tuple[int, int] | None) -> None:
+    if lost is not None:
+        which = f"record {lost[0]} is" if lost[0] == lost[1] else f"records {lost[0]} to {lost[1]} are"
+        raise BrokenLog("gap", shard, cursor, f"the log of shard {shard} has a gap: {which} missing")
 
 
 async def check_cursors(store: Store, cursors: Mapping[int, Cursor]) -> dict[int, Cursor]:
@@ -135,7 +154,7 @@ class ShardReader:
         # Another process may have consumed some of it meanwhile.
         pages = [page for page in pages if cursors.get(page.shard) == page.after]
         pages = pages or await self._read(shards, cursors)
-        if sum(page.last.position - page.after.position for page in pages) == self._records_max:
+        if sum(page.last.position - page.after.position for page in pages) >= self._records_max:
             after = {**cursors, **{page.shard: page.last for page in pages}}
             self._ahead = asyncio.create_task(self._read_ahead(shards, after))
         return pages

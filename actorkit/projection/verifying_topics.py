@@ -43,7 +43,7 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
         for shard, head in heads.items():
             last: dict[str, int] = {}
             for after in range(0, head, _PAGE):
-                for record in await store.read_log(shard, after=after, limit=min(_PAGE, head - after)):
+                for record in await store.read_logs({shard: (after, min(after + _PAGE, head))}):
                     id = f"{record.stream}/{record.sequence}"
                     try:
                         message = topic.message(record) if topic.sources.wants(record) else None

@@ -21,6 +21,7 @@ from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
 from actorkit.journal.protocols import Acquired, Held, Store
+from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.remoting import Remoting
@@ -197,10 +198,10 @@ class Leases:
     async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
         """Acquires shards, and reads the stamps of their last records so that new records get greater ones."""
         answers = await self._store.acquire(numbers, owner=owner)
-        last = {each.shard: (each.head - 1, each.head) for each in answers if isinstance(each, Acquired) and each.head}
+        heads = {each.shard: each.head for each in answers if isinstance(each, Acquired)}
         # A damaged record must not keep the shards from being served.
         with suppress(JournalCorrupt):
-            for record in await self._store.read_logs(last) if last else ():
+            for record in await last_records(self._store, heads):
                 self._stamps.observe(stamp_of(record.metadata) or record.time_us)
         return answers
 

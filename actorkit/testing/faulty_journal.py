@@ -28,6 +28,7 @@ from actorkit.journal.protocols import (
     Store,
     StoredSnapshot,
 )
+from actorkit.journal.removal import removal_store
 from actorkit.testing.forwarding import ForwardingStore
 
 __all__ = ["BatchFault", "FaultyJournal", "Spoil"]
@@ -180,6 +181,10 @@ class FaultyJournal(ForwardingStore):
         for gate in self._hung:
             gate.cancel()
         await self.inner.close()
+
+    @property
+    def removes_records(self) -> bool:
+        return removal_store(self.inner) is not None
 
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
         self._check(method)

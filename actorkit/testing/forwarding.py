@@ -24,6 +24,7 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
     StreamStart,
 )
+from actorkit.journal.removal import Gap, PendingOrigin, Removal
 
 __all__ = ["WRITES", "ForwardingStore"]
 
@@ -41,6 +42,7 @@ WRITES: Final = frozenset(
         "enter_release",
         "forget_forms",
         "use_feature",
+        "remove_records",
     }
 )
 """The operations that change what is stored."""
@@ -48,6 +50,11 @@ WRITES: Final = frozenset(
 
 class ForwardingStore(ABC):
     """Turns each operation of a ``Store`` into a call of ``_forward``. Collections are copied, as a network would."""
+
+    @property
+    def removes_records(self) -> bool:
+        """True if the store behind this one is a ``RemovalStore``."""
+        return True
 
     @abstractmethod
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
@@ -181,6 +188,28 @@ class ForwardingStore(ABC):
     async def features(self) -> frozenset[Feature]:
         used: frozenset[Feature] = await self._forward("features")
         return used
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        gaps: list[Gap] = await self._forward("read_gaps", dict(ranges))
+        return gaps
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        sequence: int = await self._forward("find_origin", stream, max_sequence=max_sequence, max_time_us=max_time_us)
+        return sequence
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        found: list[PendingOrigin] = await self._forward(
+            "read_origins", type, until_us=until_us, after=after, limit=limit
+        )
+        return found
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        found: list[Recorded] = await self._forward("read_outcomes", stream, after=after, before=before, limit=limit)
+        return found
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        results: list[bool] = await self._forward("remove_records", list(removals))
+        return results
 
     async def read_forms(self) -> StoredForms:
         found: StoredForms = await self._forward("read_forms")

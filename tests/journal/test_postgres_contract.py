@@ -6,10 +6,11 @@ import pytest
 
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.testing.contract.journal import JournalSpec, MakeStore
+from actorkit.testing.contract.removal import RemovalSpec
 from tests.postgres import PostgresServer
 
 
-class TestPostgresJournal(JournalSpec):
+class TestPostgresJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, postgres: PostgresServer) -> MakeStore:
         schema = postgres.new_schema()

@@ -9,6 +9,7 @@ import pytest
 from actorkit.journal.protocols import Store
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
 from actorkit.testing.contract.journal import JournalSpec, MakeStore
+from actorkit.testing.contract.removal import RemovalSpec
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
@@ -29,7 +30,7 @@ class Place:
         return StoreConnection(self.store)
 
 
-class TestSimulatedStore(JournalSpec):
+class TestSimulatedStore(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self) -> MakeStore:
         return Place(1).connect

@@ -189,6 +189,8 @@ class _Plan:
         self._runs: dict[str, Row] = {}
         self._there: dict[tuple[bool, str, str], dict[int, bool]] = {}
         """Messages and reminders that the batch itself has sent, set or handled so far: are they there?"""
+        self._deleted: set[str] = set()
+        """The streams whose stored reminders the batch has deleted so far."""
 
     def add(self, batch: Sequence[Append], refused: dict[int, str]) -> list[AppendResult]:
         """Decides about each append, in order. ``refused``: why some are never stored, by their places."""
@@ -209,7 +211,7 @@ class _Plan:
             else:
                 if append.events or leaves_record(append):
                     self._record(append, shard, stream)
-                if append.sends or append.reminders or append.lanes or append.run:
+                if append.sends or append.reminders or append.lanes or append.run or append.origin:
                     self._owe(n, append, shard.head)
                     note_run(self._runs, append)
                 results.append(Appended(shard.head, bool(append.sends)))
@@ -261,7 +263,7 @@ class _Plan:
         lane = name is None
         other = stream if name is None else name
         there = self._there.setdefault((lane, sender, other), {})
-        if not there.get(number, n not in self._gone and (lane or not there)):
+        if not there.get(number, n not in self._gone and (lane or not (there or sender in self._deleted))):
             return False
         if number not in there:
             self._settled.append((n, lane, sender.encode(), other.encode(), number))
@@ -275,6 +277,13 @@ class _Plan:
 
     def _owe(self, n: int, append: Append, head: int) -> None:
         shard, stream, owed = append.shard, append.stream.encode(), self._owed
+        if append.origin is not None:
+            owed.append((n, "origin", shard, stream, stream.partition(b"/")[0], append.origin[0], append.time_us, None))
+            if append.origin.deletes:
+                owed.append((n, "delete", shard, stream, None, None, None, None))
+                self._deleted.add(append.stream)
+                for key in [key for key in self._there if key[:2] == (False, append.stream)]:
+                    del self._there[key]
         for name, at_us, call in append.reminders:
             # Whatever reminder of that name there was, it is no more.
             self._there[False, append.stream, name] = {at_us: bool(at_us)}

@@ -115,9 +115,30 @@ CREATE TRIGGER old_member BEFORE INSERT OR UPDATE ON member FOR EACH ROW
 """
 """Rejects heartbeats of release 7f5fd7a once the journal uses a feature. See ``actorkit.journal.features``."""
 
+_REMOVAL: Final = """
+CREATE TABLE gap(last bigint PRIMARY KEY, first bigint NOT NULL, epoch bigint NOT NULL);
+CREATE TABLE origin(
+    stream bytea, sequence bigint, time_us bigint NOT NULL, pending_type bytea, PRIMARY KEY (stream, sequence));
+CREATE INDEX origin_pending ON origin(pending_type, time_us, stream, sequence) WHERE pending_type IS NOT NULL;
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
+        WHERE oid = 'record'::regclass AND grantee <> relowner
+    LOOP
+        EXECUTE format('GRANT %s ON gap, origin TO %s', granted.privilege_type,
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
+    END LOOP;
+END $$;
+"""
+"""See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
+type until the records before the origin are removed. Each role gets the privileges that it has on ``record``."""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
+    _REMOVAL,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.

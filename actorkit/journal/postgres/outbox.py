@@ -101,6 +101,13 @@ BEGIN
                     FROM due WHERE NOT lane AND stream = op.stream AND name = op.name;
             END IF;
             DELETE FROM due WHERE NOT lane AND stream = op.stream AND name = op.name;
+        WHEN 'origin' THEN
+            INSERT INTO origin VALUES (op.stream, op.number, op.at_us, op.name)
+                ON CONFLICT (stream, sequence) DO UPDATE SET time_us = excluded.time_us, pending_type = op.name;
+        WHEN 'delete' THEN
+            DELETE FROM due WHERE NOT lane AND stream = op.stream;
+            DELETE FROM snapshot WHERE stream = op.stream;
+            DELETE FROM run WHERE stream = op.stream;
         WHEN 'wait' THEN
             UPDATE due SET at_us = op.at_us, tries = op.number WHERE lane AND stream = op.stream AND name = op.name
                 AND EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);

@@ -24,6 +24,8 @@ READ: Final = {
         SELECT * FROM form WHERE (type, event, version, form) > ($1, $2, $3, $4)
         ORDER BY type, event, version, form LIMIT $5""",
     "release": "SELECT * FROM release WHERE number > $1 ORDER BY number LIMIT $2",
+    "gap": "SELECT last, first, epoch FROM gap WHERE last > $1 ORDER BY last LIMIT $2",
+    "origin": "SELECT * FROM origin WHERE (stream, sequence) > ($1, $2) ORDER BY stream, sequence LIMIT $3",
 }
 
 ADD: Final = {
@@ -70,6 +72,11 @@ ADD: Final = {
         SELECT setval(pg_get_serial_sequence('refused', 'id'), max(id)) FROM added""",
     "form": "INSERT INTO form SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::bytea[], $5::bigint[])",
     "release": "INSERT INTO release SELECT * FROM unnest($1::bigint[], $2::bytea[])",
+    "gap": "SELECT {schema}.copy_gaps($1, $2, $3) WHERE {guard}",
+    "origin": "INSERT INTO origin SELECT * FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])",
+    "head": """
+        UPDATE shard SET head = given.head FROM unnest($1::integer[], $2::bigint[]) AS given(shard, head)
+        WHERE shard.shard = given.shard""",
     "shard": """
         UPDATE shard SET epoch = given.epoch FROM unnest($1::integer[], $2::bigint[]) AS given(shard, epoch)
         WHERE shard.shard = given.shard""",

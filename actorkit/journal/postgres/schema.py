@@ -16,12 +16,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from actorkit.journal.postgres import events, forms, inbox, members, outbox, snapshots
+from actorkit.journal.postgres import events, forms, inbox, members, outbox, removal, snapshots
 from actorkit.journal.postgres.migrations import STEPS
 
 __all__ = ["FUNCTIONS", "NAMES"]
 
-FUNCTIONS: Final = "".join(table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms))
+FUNCTIONS: Final = "".join(table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms, removal))
 """All server functions of this version. They are replaced after every migration."""
 
 NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))

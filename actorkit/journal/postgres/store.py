@@ -10,14 +10,14 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.postgres import events, forms, inbox, members, outbox, runs, snapshots, standby
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.postgres import events, forms, inbox, members, outbox, removal, runs, snapshots, standby
 from actorkit.journal.postgres import rows as postgres_rows
 from actorkit.journal.postgres.address import check_schema_name, parse_address
 from actorkit.journal.postgres.advertising import LOOPBACK, local_host
@@ -50,6 +50,7 @@ from actorkit.journal.protocols import (
     StreamStart,
     Taken,
 )
+from actorkit.journal.removal import Gap, PendingOrigin, Removal
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.standby import StandbyState
 
@@ -64,6 +65,8 @@ class PostgresJournal:
     ``schema`` overrides the URL's ``?schema=``; the default is ``actorkit``. ``password`` is called for each new
     connection, for passwords that rotate or expire.
     """
+
+    removes_records = True
 
     def __init__(
         self,
@@ -95,6 +98,7 @@ class PostgresJournal:
         """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
         self.local_host = LOOPBACK
         self._channel = ""
+        self._has_origins = False
         self._pool = self._new_pool()
         self._pool.is_closed = True
         self._rest = self._browsing = self._members = self._leases = self._appends = self._connections(1)
@@ -124,6 +128,7 @@ class PostgresJournal:
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens it as the protocol says; raises ``ConfigurationError`` for what is no journal, or a newer one."""
         await self.close()
+        self._has_origins = False
         pool = self._pool = self._new_pool()
         self._rest = self._connections(max(self._settings.connections_max - 1, 1))
         self._browsing = self._connections(1)
@@ -425,6 +430,38 @@ class PostgresJournal:
     async def features(self) -> frozenset[Feature]:
         return features_in(self._address.place, (name for (name,) in await self._rest.read("SELECT name FROM meta")))
 
+    # ------------------------------------------------------------------------------------------------------ removal
+
+    async def _may_have_origins(self) -> bool:
+        """False if the journal has never used deletion or retention. Their tables may then be missing."""
+        if not self._has_origins:
+            self._has_origins = not {"deletion", "retention"}.isdisjoint(await self.features())
+        return self._has_origins
+
+    async def _read_removal(self, statement: str, *arguments: object) -> list[Any]:
+        return await self._rest.read(statement, *arguments) if await self._may_have_origins() else []
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        wanted = log_ranges(ranges)
+        rows = await self._read_removal(removal.READ_GAPS, [each[0] for each in wanted], [each[1] for each in wanted])
+        return [Gap(*row) for row in rows]
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        rows = await self._read_removal(removal.FIND_ORIGIN, _bytes(stream), max_sequence, max_time_us)
+        return rows[0][0] if rows else 0
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        place = after.time_us, _bytes(after.stream), after.sequence
+        rows = await self._read_removal(removal.READ_ORIGINS, _bytes(type), until_us, *place, limit)
+        return [PendingOrigin(time_us, stream.decode(), sequence) for time_us, stream, sequence in rows]
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        rows = await self._rest.read(removal.READ_OUTCOMES, _bytes(stream), after, before, limit)
+        return [events.recorded(row) for row in rows]
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        return [row[0] for row in await self._rest.write(removal.REMOVE, *removal.arguments_of(removals))]
+
     # ------------------------------------------------------------------------------------------------------- copies
 
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
@@ -437,7 +474,7 @@ class PostgresJournal:
             raise JournalUnavailable(f"{self._rest.place}: somebody else is copying into it: {error}") from error
 
     async def clear_rows(self) -> None:
-        await self._rest.write(postgres_rows.CLEAR)
+        await self._rest.write(postgres_rows.CLEAR + (", origin" if await self._may_have_origins() else ""))
 
     # -------------------------------------------------------------------------------------------------------- inbox
 

@@ -34,6 +34,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.outbox import Owed
+from actorkit.journal.sqlite.removal import store_origins
 from actorkit.journal.sqlite.runs import store_runs
 from actorkit.journal.sqlite.statements import insert_many
 
@@ -111,7 +112,7 @@ class SqliteAppender:
             batch, shards=self._shard_count, payload_max_bytes=self._settings.payload_max_bytes, strict=strict
         )
         rest = [append for n, append in enumerate(batch) if n not in refused] if refused else batch
-        owing = [each for each in rest if each.sends or each.reminders or each.lanes or each.settles or each.run]
+        owing = [a for a in rest if a.sends or a.reminders or a.lanes or a.settles or a.run or a.origin]
         self._load_shards(db, {append.shard for append in rest})
         self._load_streams(db, rest)
         owed = Owed(db, owing) if owing else None
@@ -121,6 +122,7 @@ class SqliteAppender:
         changed: dict[int, int] = {}
         forms: set[EventForm] = set()
         runs: dict[str, Row] = {}
+        origins: list[Append] = []
         for n, append in enumerate(batch):
             if n in refused:
                 results.append(Refused(refused[n]))
@@ -141,6 +143,8 @@ class SqliteAppender:
                 records = len(append.events) or int(leaves_record(append))
                 first_in_lanes = owed.owe(append, shard.head + records)
                 note_run(runs, append)
+                if append.origin is not None:
+                    origins.append(append)
                 if not records:
                     results.append(Appended(shard.head))
                     continue
@@ -161,6 +165,9 @@ class SqliteAppender:
             db.executemany("INSERT OR IGNORE INTO form VALUES (?, ?, ?, ?, ?)", sorted(forms))
         if owed is not None:
             self.pages += owed.store(or_roll_back=or_roll_back)
+        if origins:
+            store_origins(db, origins)
+            self.pages += 8 * len(origins)
         if runs:
             store_runs(db, runs.values())
             self.pages += 4 * len(runs)

@@ -168,7 +168,20 @@ _FEATURES: Final = tuple(
 )
 """Rejects heartbeats of release 7f5fd7a once the journal uses a feature. See ``actorkit.journal.features``."""
 
-REVISIONS: Final[tuple[tuple[str, ...], ...]] = (_FEATURES,)
+_REMOVAL: Final = (
+    "CREATE TABLE gap(last INTEGER PRIMARY KEY, first INTEGER NOT NULL, epoch INTEGER NOT NULL)",
+    """CREATE TABLE origin(
+        stream TEXT NOT NULL, sequence INTEGER NOT NULL, time_us INTEGER NOT NULL, pending_type TEXT,
+        PRIMARY KEY(stream, sequence)) WITHOUT ROWID""",
+    "CREATE INDEX origin_pending ON origin(pending_type, time_us) WHERE pending_type IS NOT NULL",
+)
+"""See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
+type until the records before the origin are removed."""
+
+REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
+    _FEATURES,
+    _REMOVAL,
+)
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.
 

@@ -73,6 +73,8 @@ class Owed:
         self._lanes: dict[_Name, _LaneChanges] = {}
         self._deleted: list[int] = []
         self._refused: list[Any] = []
+        self._reminders: dict[str, set[str]] = {}
+        """The names of all reminders that a stream may have, for the streams that the batch deletes."""
         self._load(batch)
 
     def _load(self, batch: Sequence[Append]) -> None:
@@ -87,6 +89,10 @@ class Owed:
                     wanted[name] = number
             for reminder in append.reminders:
                 wanted.setdefault((0, stream, reminder[0]), _NONE)
+            if append.origin is not None and append.origin.deletes:
+                stored = self._db.execute("SELECT name FROM owed WHERE lane = 0 AND stream = ?", (stream,))
+                self._reminders[stream] = {reminder for (reminder,) in stored}
+                wanted |= {key: _NONE for each in self._reminders[stream] if (key := (0, stream, each)) not in wanted}
             for sending in append.sends:
                 wanted.setdefault((1, stream, sending.target), _NONE)
             for lane in append.lanes:
@@ -137,7 +143,12 @@ class Owed:
         Returns ``Appended.first_in_lanes``.
         """
         shard, stream, lanes = append.shard, append.stream, self._lanes
-        for reminder, at_us, call in append.reminders:
+        reminders: Sequence[tuple[str, int, bytes]] = append.reminders
+        if stream in self._reminders:
+            if append.origin is not None and append.origin.deletes:
+                reminders = [*((each, 0, b"") for each in self._reminders[stream]), *reminders]
+            self._reminders[stream].update(each.name for each in append.reminders)
+        for reminder, at_us, call in reminders:
             name = (0, stream, reminder)
             before = lanes.get(name)
             if before is not None:

@@ -35,6 +35,10 @@ READ: Final = {
         FROM form WHERE (type, event, version, form) > (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))
         ORDER BY type, event, version, form LIMIT ?""",
     "release": "SELECT number, CAST(digest AS BLOB) FROM release WHERE number > ? ORDER BY number LIMIT ?",
+    "gap": "SELECT last, first, epoch FROM gap WHERE last > ? ORDER BY last LIMIT ?",
+    "origin": """
+        SELECT CAST(stream AS BLOB), sequence, time_us, CAST(pending_type AS BLOB)
+        FROM origin WHERE (stream, sequence) > (CAST(? AS TEXT), ?) ORDER BY stream, sequence LIMIT ?""",
 }
 
 _ADD: Final = {
@@ -56,6 +60,9 @@ _ADD: Final = {
     "refused": "INSERT INTO refused VALUES (?, ?, CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?, ?)",
     "form": "INSERT INTO form VALUES (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT), ?)",
     "release": "INSERT INTO release VALUES (?, CAST(? AS TEXT))",
+    "gap": "INSERT INTO gap VALUES (?, ?, ?)",
+    "origin": "INSERT INTO origin VALUES (CAST(? AS TEXT), ?, ?, CAST(? AS TEXT))",
+    "head": "UPDATE shard SET head = ?2 WHERE shard = ?1",
     "shard": "UPDATE shard SET epoch = ?2 WHERE shard = ?1",
     "meta": "INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)",
 }
@@ -67,9 +74,17 @@ def add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
         db.executemany("INSERT OR IGNORE INTO stream(name) VALUES (CAST(? AS TEXT))", names)
         shard, head = rows[-1][:2]
         db.execute("UPDATE shard SET head = ? WHERE shard = ?", (head, shard))
+    elif table == "gap":
+        for last, first, _ in rows:
+            db.execute("DELETE FROM gap WHERE last BETWEEN ? AND ?", (first, last))
+            ids = set(db.execute("SELECT DISTINCT stream FROM record WHERE log BETWEEN ? AND ?", (first, last)))
+            db.execute("DELETE FROM record WHERE log BETWEEN ? AND ?", (first, last))
+            db.executemany(
+                "DELETE FROM stream WHERE id = ?1 AND NOT EXISTS (SELECT 1 FROM record WHERE stream = ?1)", ids
+            )
     db.executemany(_ADD[table], rows)
 
 
 def clear(db: sqlite3.Connection) -> None:
-    for table in ("owed", "run", "refused", "form", "release"):
+    for table in ("owed", "run", "refused", "form", "release", "origin"):
         db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own constants

@@ -23,7 +23,7 @@ import aiosqlite
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -45,8 +45,9 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
     StreamStart,
 )
+from actorkit.journal.removal import Gap, PendingOrigin, Removal
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite import due, events, features, forms, members, outbox, rows, snapshots
+from actorkit.journal.sqlite import due, events, features, forms, members, outbox, removal, rows, snapshots
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.browsing import SqliteBrowser
 from actorkit.journal.sqlite.errors import read_error
@@ -68,6 +69,8 @@ _SNAPSHOTS_AT_ONCE = 256
 
 class SqliteJournal:
     """A whole ``Store`` in a SQLite file. It may be opened again after ``close``."""
+
+    removes_records = True
 
     def __init__(
         self,
@@ -419,6 +422,28 @@ class SqliteJournal:
 
     async def features(self) -> frozenset[Feature]:
         return features_in(str(self._file), (name for (name,) in await self._read("SELECT name FROM meta", ())))
+
+    # ------------------------------------------------------------------------------------------------------ removal
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        gaps: list[Gap] = []
+        for _, statement, parameters in look_up(removal.READ_GAPS, log_ranges(ranges)):
+            gaps += starmap(Gap, await self._read(statement, tuple(parameters)))
+        return gaps
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        rows = await self._read(removal.FIND_ORIGIN, (stream, max_sequence, max_time_us))
+        return rows[0][0] if rows else 0
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        return list(starmap(PendingOrigin, await self._read(removal.READ_ORIGINS, (type, until_us, *after, limit))))
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        return list(starmap(Recorded, await self._read(removal.READ_OUTCOMES, (stream, after, before, limit))))
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        pages = sum(8 + 4 * (gap.last - gap.first + 1) for each in removals for gap in each.gaps)
+        return await self._open_writer().run(lambda db: removal.remove(db, removals), pages=lambda: pages)
 
     # ------------------------------------------------------------------------------------------------------- copies
 

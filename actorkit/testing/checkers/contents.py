@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.journal.protocols import Capabilities, Recorded, ShardStatus, Store, StoredSnapshot
+from actorkit.journal.removal import Gap, gaps_in
 from actorkit.persistence.untyped import restored
 
 __all__ = ["Contents", "StoredOutcome", "command_id_of", "outcome_of", "read_contents"]
@@ -31,6 +32,8 @@ class Contents(msgspec.Struct, frozen=True):
     streams: dict[str, list[Recorded]]
     """Each stream's events, in the order in which reading the stream gives them."""
     snapshots: dict[str, list[StoredSnapshot]] = {}
+    gaps: list[Gap] = []
+    """The positions that retention has removed."""
 
     def records(self, stream: str | None = None) -> list[Recorded]:
         """The records of one stream, or of all, in the order of the logs."""
@@ -69,7 +72,10 @@ async def read_contents(store: Store, *, page: int = _PAGE, snapshots_max: int =
                 break
             after = more[-1].sequence
         snapshots[name] = await store.load_snapshots(name, limit=snapshots_max)
-    return Contents(store.capabilities, logs, status, streams, snapshots)
+    gaps = await gaps_in(
+        store, {shard: (0, each.head) for shard, each in status.items() if len(logs[shard]) < each.head}
+    )
+    return Contents(store.capabilities, logs, status, streams, snapshots, gaps.all)
 
 
 def _names(logs: Iterable[list[Recorded]]) -> list[str]:

@@ -16,7 +16,9 @@ from typing import Any, Final
 
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
+from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.snapshots import OTHER_HISTORY, UNFIT, restore_state
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.contents import Contents, StoredOutcome, command_id_of, outcome_of
@@ -47,14 +49,14 @@ def audit_journal(contents: Contents, *, keys_window_us: int = _KEYS_WINDOW_US) 
 def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Iterator[Violation]:
     subject = f"shard {shard}"
     gapless = contents.capabilities.gapless_positions
-    position, epoch = 0, 1
+    position, epoch, gaps = 0, 1, Gaps(contents.gaps)
     for record in log:
         where = f"position {record.position} ({record.stream}, event {record.sequence})"
         if record.shard != shard:
             yield Violation("F", subject, f"{where} says that it is of shard {record.shard}")
         if record.position <= position:
             yield Violation("F", subject, f"{where} comes after position {position}")
-        elif gapless and record.position != position + 1:
+        elif gapless and record.position != position + 1 and gaps.first_lost(shard, position, record.position - 1):
             yield Violation("F", subject, f"{where} comes after position {position}: what was between is lost")
         if record.epoch < epoch:
             yield Violation("F", subject, f"{where} was written under epoch {record.epoch}, after epoch {epoch}")
@@ -62,7 +64,7 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
     status = contents.status.get(shard)
     if status is None:
         return
-    if status.head != position:
+    if status.head < position or gaps.first_lost(shard, position, status.head):
         yield Violation("F", subject, f"its head is at position {status.head}, its last record at {position}")
     if log and status.epoch < epoch:
         yield Violation("F", subject, f"its epoch is {status.epoch}, and epoch {epoch} has written")
@@ -77,6 +79,8 @@ def _check_stream(stream: str, records: Sequence[Recorded], contents: Contents) 
         if home is not None:
             yield Violation("F", stream, f"it has records in shard {shard}, and belongs to shard {home}")
     sequence, time_us = 0, 0
+    if contents.gaps and any(record.type in ORIGIN_NAMES for record in records):
+        sequence = next(record.sequence for record in records if record.sequence) - 1
     for record in records:
         where = f"event {record.sequence}" if record.sequence else f"the outcome at position {record.position}"
         if record.time_us < time_us:
@@ -249,7 +253,7 @@ def check_snapshots(
             continue
         events = contents.streams.get(stream, [])
         for snapshot in snapshots:
-            before = events[: snapshot.sequence]
+            before = [each for each in events if each.sequence <= snapshot.sequence]
             restored = restore_state(entity_type, snapshot, before[-1] if before else None)
             if restored == OTHER_HISTORY and not may_go_back:
                 what = f"the snapshot of event {snapshot.sequence} is of an event that the journal does not have"
@@ -258,7 +262,8 @@ def check_snapshots(
                 continue
             state = entity_type.new_state()
             page = [(each.sequence, each.type, each.version, each.payload, each.time_us) for each in before]
-            entity_type.fold(state, stream, page, 0)
+            page = page[max((n for n, each in enumerate(page) if each[1] in ORIGIN_NAMES), default=0) :]
+            entity_type.fold(state, stream, page, page[0][0] - 1 if page and contents.gaps else 0)
             if restored != state:
                 what = f"the snapshot of event {snapshot.sequence} is not what the events up to it add up to"
                 violations.append(Violation("P7", stream, what))

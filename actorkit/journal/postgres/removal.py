@@ -1,0 +1,133 @@
+"""Origins, gaps and the removal of records in PostgreSQL. See ``events`` for how the queries are written."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.removal import Removal
+
+__all__ = ["FIND_ORIGIN", "FUNCTIONS", "READ_GAPS", "READ_ORIGINS", "READ_OUTCOMES", "REMOVE", "arguments_of"]
+
+READ_GAPS: Final = f"""
+    SELECT (found.last >> {POSITION_BITS})::integer, found.first & {POSITION_MASK}, found.last & {POSITION_MASK}, epoch
+    FROM unnest($1::bigint[], $2::bigint[]) AS asked(after, until) CROSS JOIN LATERAL (
+        (SELECT * FROM gap WHERE last > after AND last < until ORDER BY last LIMIT until - after)
+        UNION ALL
+        (SELECT * FROM gap WHERE last >= until ORDER BY last LIMIT 1)) AS found
+    WHERE found.first <= until ORDER BY found.last"""  # noqa: S608 - our own constants
+
+FIND_ORIGIN: Final = """SELECT sequence FROM origin WHERE stream = $1 AND sequence <= $2 AND time_us <= $3
+    ORDER BY sequence DESC LIMIT 1"""
+
+READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
+    WHERE pending_type = $1 AND time_us <= $2 AND (time_us, stream, sequence) > ($3, $4, $5)
+    ORDER BY time_us, stream, sequence LIMIT $6"""
+
+READ_OUTCOMES: Final = f"""
+    SELECT log, $1::bytea, 0::bigint, type, version, payload, time_us, epoch, metadata, key, outcome FROM (
+        SELECT * FROM record WHERE stream = (SELECT id FROM stream WHERE name = $1) AND sequence IS NULL OFFSET 0
+    ) AS outcomes
+    WHERE log & {POSITION_MASK} > $2 AND log & {POSITION_MASK} < $3 ORDER BY log LIMIT $4"""  # noqa: S608
+
+REMOVE: Final = "SELECT * FROM {schema}.remove_records($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) WHERE {guard}"
+
+FUNCTIONS: Final = f"""
+-- Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch.
+CREATE OR REPLACE FUNCTION add_gap(new_first bigint, new_last bigint, new_epoch bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    start bigint;
+    following record;
+BEGIN
+    DELETE FROM gap WHERE last = new_first - 1 AND epoch = new_epoch RETURNING first INTO start;
+    SELECT * INTO following FROM gap WHERE last > new_last ORDER BY last LIMIT 1;
+    IF following.first = new_last + 1 AND following.epoch = new_epoch THEN
+        UPDATE gap SET first = coalesce(start, new_first) WHERE last = following.last;
+    ELSE
+        INSERT INTO gap VALUES (new_last, coalesce(start, new_first), new_epoch);
+    END IF;
+END $$;
+
+-- Adds gaps to an unfinished copy, in place of the smaller gaps and the records that it has there.
+CREATE OR REPLACE FUNCTION copy_gaps(lasts bigint[], firsts bigint[], epochs bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    ids bigint[];
+BEGIN
+    FOR n IN 1 .. cardinality(lasts) LOOP
+        DELETE FROM gap WHERE last BETWEEN firsts[n] AND lasts[n];
+        INSERT INTO gap VALUES (lasts[n], firsts[n], epochs[n]);
+        WITH gone AS (DELETE FROM record WHERE log BETWEEN firsts[n] AND lasts[n] RETURNING stream)
+            SELECT array_agg(DISTINCT gone.stream) INTO ids FROM gone;
+        DELETE FROM stream
+            WHERE id = ANY(ids) AND (SELECT true FROM record WHERE record.stream = stream.id LIMIT 1) IS NULL;
+    END LOOP;
+END $$;
+
+-- The first eight arrays have one element for each removal. Its gaps end at the index `gaps_end` of the last three.
+CREATE OR REPLACE FUNCTION remove_records(
+    shards integer[], epochs bigint[], names bytea[], origins bigint[], untils bigint[], completes boolean[],
+    wholes boolean[], gaps_end integer[], firsts bigint[], lasts bigint[], gap_epochs bigint[]
+) RETURNS SETOF boolean LANGUAGE plpgsql AS $$
+DECLARE
+    stream_id bigint;
+    gaps_start integer;
+    is_valid boolean;
+    advancing integer[] := ARRAY[]::integer[];
+    advanced record;
+BEGIN
+    PERFORM FROM shard WHERE shard = ANY(shards) ORDER BY shard FOR NO KEY UPDATE;
+    FOR n IN 1 .. cardinality(shards) LOOP
+        gaps_start := coalesce(gaps_end[n - 1], 0) + 1;
+        stream_id := (SELECT id FROM stream WHERE name = names[n]);
+        is_valid := stream_id IS NOT NULL AND (SELECT epoch FROM shard WHERE shard = shards[n]) = epochs[n]
+            AND NOT EXISTS (
+                SELECT FROM unnest(
+                    firsts[gaps_start : gaps_end[n]] || origins[n], lasts[gaps_start : gaps_end[n]] || origins[n]
+                ) AS asked(low, high)
+                WHERE (SELECT first FROM gap WHERE last >= low ORDER BY last LIMIT 1) <= high);
+        IF is_valid AND wholes[n] THEN
+            is_valid := NOT EXISTS (
+                SELECT FROM (SELECT log FROM record WHERE stream = stream_id OFFSET 0) AS own WHERE NOT EXISTS (
+                    SELECT FROM generate_series(gaps_start, gaps_end[n]) AS g
+                    WHERE log BETWEEN firsts[g] AND lasts[g]));
+        END IF;
+        RETURN NEXT is_valid;
+        CONTINUE WHEN NOT is_valid;
+        FOR g IN gaps_start .. gaps_end[n] LOOP
+            DELETE FROM record WHERE log BETWEEN firsts[g] AND lasts[g];
+            PERFORM add_gap(firsts[g], lasts[g], gap_epochs[g]);
+        END LOOP;
+        DELETE FROM snapshot WHERE stream = names[n] AND sequence <= untils[n];
+        DELETE FROM origin WHERE stream = names[n] AND sequence <= untils[n];
+        IF completes[n] THEN
+            UPDATE origin SET pending_type = NULL WHERE stream = names[n] AND sequence = untils[n] + 1;
+        END IF;
+        IF wholes[n] THEN
+            DELETE FROM stream WHERE id = stream_id;
+            advancing := advancing || shards[n];
+        END IF;
+    END LOOP;
+    FOR advanced IN UPDATE shard SET head = head + 1 WHERE shard = ANY(advancing)
+        RETURNING (shard::bigint << {POSITION_BITS}) + head AS log, epoch
+    LOOP
+        PERFORM add_gap(advanced.log, advanced.log, advanced.epoch);
+    END LOOP;
+END $$;
+"""  # noqa: S608 - our own constant
+
+
+def arguments_of(removals: Sequence[Removal]) -> list[list[Any]]:
+    """The arguments of ``REMOVE``."""
+    rows: list[tuple[Any, ...]] = []
+    gaps: list[tuple[int, int, int]] = []
+    for each in removals:
+        start = each.shard << POSITION_BITS
+        gaps += [(start + gap.first, start + gap.last, gap.epoch) for gap in each.gaps]
+        origin = start + each.origin_position
+        rows.append(
+            (each.shard, each.epoch, each.stream.encode(), origin, each.until, each.completes, each.whole, len(gaps))
+        )
+    return [[row[n] for row in rows] for n in range(8)] + [[gap[n] for gap in gaps] for n in range(3)]

@@ -1,0 +1,200 @@
+"""Removing records from a journal: what a store offers for it, and how readers tell removal from damage.
+
+An **origin** is an event that replaces everything before it in its stream: a deletion, or a checkpoint of the state.
+Recovery starts at the newest origin, so the records before it may be removed. A stream that ends with a deletion may
+be removed whole, and its name then starts again at sequence 1.
+
+Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it.
+A position that has no record and lies in no gap is damage. Gaps only grow, so a reader that finds records missing
+reads the gaps afterwards.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol, cast
+
+from actorkit.journal.protocols import Journal, Recorded
+
+__all__ = [
+    "Gap",
+    "Gaps",
+    "PendingOrigin",
+    "Removal",
+    "RemovalStore",
+    "gaps_in",
+    "gaps_of",
+    "last_records",
+    "newest_origin",
+    "removal_store",
+]
+
+_EPOCHS_BACK_MAX: Final = 8
+
+
+class Gap(NamedTuple):
+    """The positions ``first`` to ``last`` of a shard, whose records were removed."""
+
+    shard: int
+    first: int
+    last: int
+    epoch: int
+    """The epoch under which the records were written. It tells two logs apart that diverged in a fail-over."""
+
+
+class PendingOrigin(NamedTuple):
+    """An origin whose earlier records have not been removed yet."""
+
+    time_us: int
+    stream: str
+    sequence: int
+
+
+class Removal(NamedTuple):
+    """Records of one stream that are removed together or not at all."""
+
+    shard: int
+    epoch: int
+    """The shard's current epoch. Under any other, nothing is removed."""
+    stream: str
+    origin_position: int
+    """The position of the origin that makes the records needless."""
+    gaps: tuple[Gap, ...]
+    """The positions of the records, as ``gaps_of`` gives them."""
+    until: int
+    """The sequence up to which the stream has no events afterwards. Its snapshots and origins up to there go too."""
+    completes: bool = False
+    """True if nothing is left before the origin, which is then no longer pending."""
+    whole: bool = False
+    """True if these are the stream's last records. The stream goes, and the shard's head advances by one position,
+    which is a gap. That makes every appender look up the shard's streams again."""
+
+
+class RemovalStore(Protocol):
+    """A store that honours ``Append.origin`` and can remove records. Other stores offer no deletion or retention."""
+
+    @property
+    def removes_records(self) -> bool:
+        """True. A store that wraps another one answers for that one."""
+        ...
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        """The gaps that overlap these ranges, unclipped, by shard and position. ``ranges`` is as for ``read_logs``."""
+        ...
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        """The sequence of the stream's newest origin within these limits, or 0."""
+        ...
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        """The pending origins of an entity type with a time up to ``until_us``, ascending, at most ``limit``."""
+        ...
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        """The stream's records without a sequence, between two positions, ascending, at most ``limit``."""
+        ...
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        """Carries out the removals in one transaction. Call ``use_feature("retention")`` first.
+
+        A removal changes nothing, and its result is false, if the shard has another epoch, if one of its positions or
+        its origin is in a gap already, or if it is ``whole`` and the stream has other records.
+        """
+        ...
+
+
+def removal_store(store: object) -> RemovalStore | None:
+    """The store, if it can remove records. A store that was written for an earlier release cannot."""
+    return cast("RemovalStore", store) if getattr(store, "removes_records", False) else None
+
+
+async def newest_origin(store: object, stream: str, max_sequence: int | None, max_time_us: int | None) -> int:
+    """The sequence of the stream's newest origin within these limits, or 0."""
+    removing, unlimited = removal_store(store), (1 << 63) - 1
+    if removing is None:
+        return 0
+    return await removing.find_origin(
+        stream,
+        max_sequence=unlimited if max_sequence is None else min(max_sequence, unlimited),
+        max_time_us=unlimited if max_time_us is None else max(min(max_time_us, unlimited), -unlimited),
+    )
+
+
+async def gaps_in(store: object, ranges: Mapping[int, tuple[int, int]]) -> Gaps:
+    """The gaps that overlap these ranges. Call it after the read that found records missing."""
+    removing = removal_store(store)
+    return Gaps(await removing.read_gaps(ranges) if removing is not None and ranges else ())
+
+
+async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorded]:
+    """The last record of each shard up to these positions, unless it is damaged or retention has left none."""
+    found: list[Recorded] = []
+    ranges = {shard: (head - 1, head) for shard, head in heads.items() if head}
+    # Each round passes the gaps of one epoch. What is older than so many restarts is of no interest to any caller.
+    for _ in range(_EPOCHS_BACK_MAX):
+        records = await store.read_logs(ranges) if ranges else []
+        found += records
+        for record in records:
+            del ranges[record.shard]
+        gaps = await gaps_in(store, ranges)
+        ranges = {gap.shard: (gap.first - 2, gap.first - 1) for gap in gaps.all if gap.first > 1}
+    return found
+
+
+def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
+    """The gaps that removing these records of one shard leaves."""
+    gaps: list[Gap] = []
+    for record in sorted(records, key=lambda each: each.position):
+        if gaps and (gaps[-1].last, gaps[-1].epoch) == (record.position - 1, record.epoch):
+            gaps[-1] = gaps[-1]._replace(last=record.position)
+        else:
+            gaps.append(Gap(record.shard, record.position, record.position, record.epoch))
+    return tuple(gaps)
+
+
+class Gaps:
+    """Gaps in order, to look positions up in. Pure."""
+
+    def __init__(self, gaps: Iterable[Gap] = ()) -> None:
+        self.all = list(gaps)
+
+    def _index(self, shard: int, position: int) -> int:
+        return bisect_left(self.all, (shard, position), key=lambda gap: (gap.shard, gap.last))
+
+    def at(self, shard: int, position: int) -> Gap | None:
+        """The gap that a position lies in."""
+        found = self.within(shard, position - 1, position)
+        return found[0] if found else None
+
+    def within(self, shard: int, after: int, until: int) -> list[Gap]:
+        """The gaps that overlap the positions after ``after`` up to ``until``."""
+        found: list[Gap] = []
+        for index in range(self._index(shard, after + 1), len(self.all)) if after < until else ():
+            gap = self.all[index]
+            if gap.shard != shard or gap.first > until:
+                break
+            found.append(gap)
+        return found
+
+    def first_lost(self, shard: int, after: int, until: int, present: Iterable[int] = ()) -> tuple[int, int] | None:
+        """The first and last position of the first stretch after ``after``, up to ``until``, that is neither
+        ``present`` nor in a gap."""
+        known = sorted([(each, each) for each in present] + [gap[1:3] for gap in self.within(shard, after, until)])
+        for first, last in [*known, (until + 1, until + 1)]:
+            if after < until and first > after + 1:
+                return after + 1, min(first - 1, until)
+            after = max(after, last)
+        return None
+
+    def add(self, gap: Gap) -> None:
+        """Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch."""
+        start = end = self._index(gap.shard, gap.first)
+        for other in self.all[max(start - 1, 0) : start + 1]:
+            if (other.shard, other.epoch) != (gap.shard, gap.epoch):
+                continue
+            if other.last == gap.first - 1:
+                gap, start = gap._replace(first=other.first), start - 1
+            elif other.first == gap.last + 1:
+                gap, end = gap._replace(last=other.last), end + 1
+        self.all[start:end] = [gap]

@@ -1,0 +1,187 @@
+"""The contract of origins and of the removal of records, as tests. Only a ``RemovalStore`` has to meet it."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.protocols import (
+    Append,
+    Appended,
+    Conflict,
+    Gone,
+    Origin,
+    Recorded,
+    Reminder,
+    RunNote,
+    Sending,
+    Settlement,
+    Store,
+    StoredSnapshot,
+)
+from actorkit.journal.removal import Gap, PendingOrigin, Removal, RemovalStore, gaps_of, removal_store
+from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
+
+__all__ = ["RemovalSpec"]
+
+A, B = "pool/a", "pool/b"
+_FIRST = PendingOrigin(-1, "", 0)
+
+
+def _origin(expected: int, *, deletes: bool = False, stream: str = A, **more: object) -> Append:
+    return msgspec.structs.replace(some_append(expected, stream=stream), origin=Origin(expected + 1, deletes), **more)
+
+
+def _before(origin: Recorded, records: list[Recorded], *, epoch: int = 1) -> Removal:
+    until = max(record.sequence for record in records)
+    completes = until + 1 == origin.sequence
+    return Removal(origin.shard, epoch, origin.stream, origin.position, gaps_of(records), until, completes)
+
+
+def _whole(records: list[Recorded]) -> Removal:
+    return _before(records[-1], records)._replace(whole=True)
+
+
+async def _removing(store: Store) -> RemovalStore:
+    await store.use_feature("retention")
+    removing = removal_store(store)
+    assert removing is not None
+    return removing
+
+
+async def _events(store: Store, stream: str = A) -> list[Recorded]:
+    return await store.read_stream(stream, after=0, limit=100)
+
+
+async def _due(store: Store) -> set[tuple[str, str]]:
+    return {(each.stream, each.name) for each in (await store.read_due([0], until_us=999, limit=100, skip=())).items}
+
+
+class RemovalSpec(StoreSpec):
+    """Subclass it beside ``JournalSpec`` if the store supports deletion and retention."""
+
+    @pytest.mark.asyncio
+    @pytest.mark.parametrize("one_batch", [False, True])
+    async def test_a_deletion_takes_reminders_snapshots_and_the_run(self, store: Store, *, one_batch: bool) -> None:
+        await _removing(store)
+        running = RunNote("running", active=True)
+        for stream in (A, B):
+            await store.append([some_append(0, stream=stream), owing(stream=stream, reminders=(Reminder("old", 5),))])
+            await store.save_snapshot(StoredSnapshot(stream, 1, 100, b"state"), keep=2)
+        batch = [
+            msgspec.structs.replace(
+                some_append(1), reminders=(Reminder("new", 6),), sends=(Sending(B, b"m"),), run=running
+            ),
+            _origin(2, deletes=True, reminders=(Reminder("after", 7),)),
+            owing(settles=Settlement(A, 5, "old")),
+            owing(settles=Settlement(A, 6, "new")),
+        ]
+        results = [*await store.append(batch)] if one_batch else [(await store.append([each]))[0] for each in batch]
+        assert [type(result) for result in results] == [Appended, Appended, Gone, Gone]
+        assert await _due(store) == {(A, "after"), (A, B), (B, "old")}
+        assert [len(await store.load_snapshots(stream)) for stream in (A, B)] == [0, 1]
+        assert await store.count_runs() == {}
+        assert await store.active_runs([0], after="", limit=9) == []
+        assert len(await _events(store)) == 3
+
+    @pytest.mark.asyncio
+    async def test_a_reminder_can_delete_its_stream_and_a_run_can_follow(self, store: Store) -> None:
+        await _removing(store)
+        note = RunNote("done", active=False)
+        await store.append([msgspec.structs.replace(some_append(0), reminders=(Reminder("end", 5),), run=note)])
+        batch = [
+            _origin(1, deletes=True, settles=Settlement(A, 5, "end")),
+            msgspec.structs.replace(some_append(2), run=note),
+        ]
+        assert [type(result) for result in await store.append(batch)] == [Appended, Appended]
+        assert [run.begun_us for run in await store.read_runs("pool", "done", limit=9)] == [102]
+
+    @pytest.mark.asyncio
+    async def test_a_conflicting_deletion_deletes_nothing(self, store: Store) -> None:
+        removing = await _removing(store)
+        await store.append([msgspec.structs.replace(some_append(0), reminders=(Reminder("r", 5),))])
+        assert await store.append([_origin(7, deletes=True)]) == [Conflict(1)]
+        assert await _due(store) == {(A, "r")}
+        assert await removing.find_origin(A, max_sequence=INT64_MAX, max_time_us=INT64_MAX) == 0
+
+    @pytest.mark.asyncio
+    async def test_origins_are_found_by_stream_and_by_age(self, store: Store) -> None:
+        removing = await _removing(store)
+        await store.append([some_append(0), _origin(1), some_append(2), _origin(3), _origin(0, stream="poolish/a")])
+        limits = [(9, 999), (3, 999), (9, 102), (1, 999)]
+        found = [await removing.find_origin(A, max_sequence=n, max_time_us=time_us) for n, time_us in limits]
+        assert found == [4, 2, 2, 0]
+        first, second = PendingOrigin(101, A, 2), PendingOrigin(103, A, 4)
+        assert await removing.read_origins("pool", until_us=999, after=_FIRST, limit=9) == [first, second]
+        assert await removing.read_origins("pool", until_us=102, after=_FIRST, limit=9) == [first]
+        assert await removing.read_origins("pool", until_us=999, after=first, limit=9) == [second]
+
+    @pytest.mark.asyncio
+    async def test_removing_a_prefix_leaves_merged_gaps(self, store: Store) -> None:
+        removing = await _removing(store)
+        keyed = outcome_of(2, b"no", key="k")
+        await store.append(
+            [some_append(0), some_append(1), keyed, some_append(0, stream=B), some_append(2), _origin(3)]
+        )
+        await store.save_snapshot(StoredSnapshot(A, 2, 100, b"state"), keep=2)
+        one, two, three, origin = await _events(store)
+        (outcome,) = await removing.read_outcomes(A, after=0, before=origin.position, limit=9)
+        assert outcome == await store.find_key(A, "k", since_us=0)
+        assert await removing.read_outcomes(A, after=outcome.position, before=origin.position, limit=9) == []
+        assert await removing.remove_records([_before(origin, [one, outcome])]) == [True]
+        assert await removing.read_gaps({0: (0, 6)}) == [Gap(0, 1, 1, 1), Gap(0, 3, 3, 1)]
+        assert len(await removing.read_origins("pool", until_us=999, after=_FIRST, limit=9)) == 1
+        assert await removing.remove_records([_before(origin, [two, three])]) == [True]
+
+        assert await removing.read_gaps({0: (0, 6), 1: (0, 6)}) == [Gap(0, 1, 3, 1), Gap(0, 5, 5, 1)]
+        assert await removing.read_gaps({0: (1, 2)}) == [Gap(0, 1, 3, 1)]
+        assert await removing.read_gaps({0: (3, 4)}) == []
+        assert [record.position for record in await store.read_logs({0: (0, 6)})] == [4, 6]
+        assert [record.position for record in await store.read_log(0, after=1, limit=1)] == [4]
+        assert await _events(store) == [origin]
+        assert list((await store.read_events(A, after=0, limit=9)).sequences) == [4]
+        (start,) = await store.read_starts([A], limit=2)
+        assert start.events is None or list(start.events.sequences) == [4]
+        assert await store.find_key(A, "k", since_us=0) is None
+        assert await store.load_snapshots(A) == []
+        assert await removing.read_origins("pool", until_us=999, after=_FIRST, limit=9) == []
+        assert await removing.find_origin(A, max_sequence=9, max_time_us=999) == 4
+        assert await store.append([some_append(4)]) == [Appended(7)]
+
+    @pytest.mark.asyncio
+    async def test_a_removed_stream_starts_again_at_one(self, store: Store) -> None:
+        removing = await _removing(store)
+        await store.append([some_append(0), _origin(1, deletes=True)])
+        removal = _whole(await _events(store))
+        assert await removing.remove_records([removal]) == [True]
+        assert await store.streams("pool", after="", limit=9) == []
+        assert [status.head for status in await store.status([0])] == [3]
+        assert await removing.read_gaps({0: (0, 3)}) == [Gap(0, 1, 3, 1)]
+        assert await removing.find_origin(A, max_sequence=9, max_time_us=999) == 0
+        results = await store.append([some_append(2), some_append(0, stream=B), some_append(0, b"new")])
+        assert results == [Conflict(0), Appended(4), Appended(5)]
+        assert await removing.remove_records([removal]) == [False]
+        assert [record.payload for record in await _events(store)] == [b"new"]
+
+    @pytest.mark.asyncio
+    async def test_an_outdated_removal_changes_nothing(self, store: Store) -> None:
+        removing = await _removing(store)
+        await store.append([some_append(0), _origin(1, deletes=True)])
+        first, origin = await _events(store)
+        await store.append([some_append(2)])
+        assert (
+            await removing.remove_records([_whole([first, origin]), _before(origin, [first], epoch=2)]) == [False] * 2
+        )
+        assert len(await _events(store)) == 3
+        assert await removing.read_gaps({0: (0, 9)}) == []
+
+    @pytest.mark.asyncio
+    async def test_gaps_of_different_epochs_stay_apart(self, store: Store) -> None:
+        removing = await _removing(store)
+        await store.append([some_append(0)])
+        await take_shards(store, [0])
+        await store.append([some_append(1, epoch=2), _origin(2, epoch=2)])
+        *earlier, origin = await _events(store)
+        assert await removing.remove_records([_before(origin, earlier, epoch=2)]) == [True]
+        assert await removing.read_gaps({0: (0, 3)}) == [Gap(0, 1, 1, 1), Gap(0, 2, 2, 2)]
