@@ -101,26 +101,6 @@ async def test_the_same_with_aiohttp_and_in_a_script(tmp_path: Path) -> None:
         assert done.stdout == "ann 11\nbob 12\n", done.stderr
 
 
-def test_a_command_with_a_pydantic_model_is_refused_with_what_to_declare(tmp_path: Path) -> None:
-    assert "BaseModel" in WITH_PYDANTIC
-    wrong = """
-from pydantic import BaseModel
-from tickets import Concert, Seats, Sold
-from actorkit import PersistentActor, command
-
-class Order(BaseModel):
-    buyer: str
-
-class Hall(PersistentActor[Seats, Sold]):
-    @command
-    def order(self, order: Order) -> None: ...
-"""
-    (tmp_path / "tickets.py").write_text(TICKETS)
-    (tmp_path / "wrong.py").write_text(wrong)
-    done = subprocess.run([sys.executable, "wrong.py"], cwd=tmp_path, capture_output=True, text=True, timeout=60)
-    assert "is a pydantic model" in done.stderr
-
-
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: int) -> None:
     (tmp_path / "tickets.py").write_text(TICKETS)

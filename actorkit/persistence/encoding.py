@@ -20,6 +20,8 @@ from msgspec import inspect
 
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.persistence.meaning import altered, fields_of, is_deeper_than, parts_of
+from actorkit.persistence.model_types import Foreign, storable
+from actorkit.persistence.models import dumped, loaded, parts_of_type
 
 __all__ = [
     "CONTENT_MAX_BYTES",
@@ -70,7 +72,7 @@ _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 
 _FIELD: Final[type[Any]] = type(msgspec.field(default=0))
 
-_encode: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
 class Encoding:
@@ -81,13 +83,14 @@ class Encoding:
 
     def __init__(self, declared: Any, refusal: str) -> None:
         try:
-            self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(declared).decode
+            declared = storable(declared)
+            self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(declared, dec_hook=loaded).decode
             """Raises one of ``UNDECODABLE`` where the bytes are no value of the type."""
             parts = list(_parts_of_type(declared))
-        except (TypeError, NameError) as error:
+        except (TypeError, NameError, DeclarationError) as error:
             raise DeclarationError(f"{refusal}: {error}") from error
         for part in parts:
-            if isinstance(part, inspect.CustomType):
+            if isinstance(part, inspect.CustomType) and not issubclass(get_origin(part.cls) or part.cls, Foreign):
                 raise DeclarationError(f"{refusal}: {_no_form(part.cls)}")
             if isinstance(part, inspect.StructType | inspect.DataclassType):
                 _refuse_shared_defaults(part.cls)
@@ -171,7 +174,7 @@ def _encoder_for(parts: Iterable[inspect.Type]) -> Callable[[Any], bytes]:
 
 def _encode_with_zones(value: Any) -> bytes:
     try:
-        value = msgspec.to_builtins(value, builtin_types=(bytes,))
+        value = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=dumped)
     except TypeError:
         # There is a map whose keys are records. It can have moments in UTC.
         pass
@@ -183,29 +186,12 @@ def _encode_with_zones(value: Any) -> bytes:
 
 def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
     """Yields the type, then every type within it. Raises ``TypeError`` or ``NameError`` where it is not usable."""
-    return _types_in(inspect.type_info(declared))
-
-
-def _types_in(start: Any) -> Iterator[inspect.Type]:
-    seen: set[int] = set()
-    left: list[Any] = [start]
-    while left:
-        info = left.pop()
-        if id(info) in seen:
-            continue
-        seen.add(id(info))
-        if isinstance(info, tuple):
-            left += info
-        elif isinstance(info, inspect.Field):
-            left.append(info.type)
-        elif isinstance(info, inspect.Type):
-            yield info
-            left += [getattr(info, name) for name in info.__struct_fields__ if name != "cls"]
+    return parts_of_type(inspect.type_info(declared))
 
 
 def _has_no_fixed_depth(part: inspect.Type) -> bool:
     """True of ``Any``, and of a record that may contain records of its own type."""
-    return isinstance(part, inspect.AnyType) or any(each is part for each in _types_in(getattr(part, "fields", ())))
+    return isinstance(part, inspect.AnyType) or any(each is part for each in parts_of_type(getattr(part, "fields", ())))
 
 
 def _is_coded(part: inspect.Type) -> bool:
@@ -251,11 +237,8 @@ def _is_frozen(record: Any) -> bool:
 
 def _no_form(cls: Any) -> str:
     name = getattr(cls, "__qualname__", str(cls))
-    if hasattr(cls, "model_dump_json"):
-        return (
-            f"{name} is a pydantic model, which only pydantic can read: declare a str, give it "
-            f"value.model_dump_json(), and read it with {name}.model_validate_json(...); or make {name} a dataclass"
-        )
+    if hasattr(cls, "__fields_set__"):
+        return f"{name} is a Pydantic 1 model. Derive it from the BaseModel of Pydantic 2, or make it a dataclass"
     return (
         f"{name} has no form in MessagePack; use numbers, text, bytes, dates, enums, records (dataclass or "
         "msgspec.Struct), and lists, sets or maps of these"

@@ -28,6 +28,7 @@ from actorkit.errors import (
 )
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.persistence.meaning import altered
+from actorkit.persistence.models import loaded
 
 __all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
 
@@ -259,7 +260,7 @@ class EventCodec:
                 what = "None (is a return missing?)" if lifted is None else f"a {type(lifted).__name__}"
                 raise refuse(UndecodableEvent, f"{_named(upcaster, step)} returned {what}, not the event's members")
             members = lifted
-        return msgspec.convert(members, event)
+        return msgspec.convert(members, event, dec_hook=loaded)
 
 
 def _named(upcaster: Upcaster, step: int) -> str:

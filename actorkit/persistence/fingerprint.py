@@ -30,6 +30,8 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.persistence.meaning import fields_of
+from actorkit.persistence.model_types import Choice, is_model
+from actorkit.persistence.models import described, info_of
 from actorkit.persistence.state import State
 
 __all__ = ["fingerprint"]
@@ -166,11 +168,15 @@ class _CodeWalk:
         if issubclass(cls, Enum):
             self._meet(*((name, member.value) for name, member in cls.__members__.items()))
         else:
-            declared = msgspec.inspect.type_info(cls)
+            if is_model(cls):
+                self._meet(members.get("model_post_init"))
+            declared = info_of(cls)
             self._meet(*(getattr(declared, name) for name in declared.__struct_fields__ if name != "cls"))
 
     def _declared(self, declared: msgspec.inspect.Type | msgspec.inspect.Field) -> None:
         """Describes the type of a field; a class is described separately."""
+        if isinstance(declared, msgspec.inspect.CustomType) and issubclass(declared.cls, Choice):
+            declared = described(declared)
         self._tell(type(declared).__name__)
         cls = getattr(declared, "cls", None)
         self._meet(*((cls,) if cls is not None else (getattr(declared, name) for name in declared.__struct_fields__)))

@@ -24,6 +24,9 @@ import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
 from actorkit.persistence.events import Added
+from actorkit.persistence.model_types import Foreign, is_model
+from actorkit.persistence.models import CLASS_KEY, dumped, layout_of
+from actorkit.persistence.models import described as described_type
 
 __all__ = ["Form", "Misfit", "described", "form_of", "left_out", "misfits", "stored_form"]
 
@@ -145,7 +148,9 @@ class _Description:
         return shapes if len(shapes) == 1 else tuple(sorted(shapes, key=_last_none))
 
     def _shapes(self, info: inspect.Type) -> Iterator[Shape]:
-        match info:
+        match info := described_type(info):
+            case inspect.CustomType(cls=cls) if issubclass(cls, Foreign):
+                yield Shape(cls.__name__)
             case inspect.Metadata():
                 yield from self._shapes(info.type)
             case inspect.UnionType():
@@ -196,9 +201,10 @@ class _Description:
         # The class itself, where it is one of ``Box[int]``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls
         left_out = cls is not None and cls.__struct_config__.omit_defaults
+        tag = None if struct is None or struct.tag_field is None else (struct.tag_field, struct.tag)
         self._records[number] = Record(
             {field.encode_name: self._type(field.type) for field in fields},
-            None if struct is None or struct.tag_field is None else (struct.tag_field, struct.tag),
+            (CLASS_KEY, layout_of(info.cls).tag) if is_model(info.cls) else tag,
             array,
             {name: default for name, default in defaults.items() if not array and (left_out or not default)},
             tuple(name for name in defaults if name not in added),
@@ -234,7 +240,7 @@ def _default(field: inspect.Field) -> str:
 
 
 def _written(value: Any) -> str:
-    return msgspec.msgpack.encode(value, order="deterministic").hex()
+    return msgspec.msgpack.encode(value, order="deterministic", enc_hook=dumped).hex()
 
 
 # ------------------------------------------------------------------------------------------------------------ comparing
@@ -283,7 +289,8 @@ class _Comparison:
     def _same_tag(self, own: Shape, stored: Shape, *, alone: bool) -> bool:
         record, before = self._own[own.record], self._stored[stored.record]
         # Where there is no choice, msgspec reads records without a tag, too.
-        optional = alone and not record.array and None in (record.tag, before.tag)
+        # A Pydantic model's name matters only in a union.
+        optional = alone and not record.array and (_has_no_own_tag(record) or before.tag is None)
         return record.array == before.array and (record.tag == before.tag or optional)
 
     def _records(self, number: int, stored_number: int, path: str) -> Iterator[Misfit]:
@@ -319,6 +326,10 @@ class _Comparison:
             for name in (*stored.fields, *tag):
                 if name not in own.fields:
                     yield Misfit(_joined(path, name), "it is stored, and refused since the class does not have it")
+
+
+def _has_no_own_tag(record: Record) -> bool:
+    return record.tag is None or record.tag[0] == CLASS_KEY
 
 
 def _other_members(own: Type, stored: Shape) -> Iterator[str]:

@@ -20,6 +20,8 @@ from uuid import UUID
 import msgspec
 
 from actorkit.errors import DeclarationError
+from actorkit.persistence.model_types import storable
+from actorkit.persistence.models import info_of
 
 __all__ = ["NOTHING_INDEXED", "Declared", "Index", "IndexedField", "by", "by_range", "by_window", "declared_indexes"]
 
@@ -120,7 +122,7 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
 
 
 def _fields_of(type: Any) -> dict[str, Any]:
-    info = msgspec.inspect.type_info(type)
+    info = info_of(storable(type))
     if isinstance(info, _Info.StructType | _Info.DataclassType | _Info.NamedTupleType):
         return {field.name: field.type for field in info.fields}
     return {}

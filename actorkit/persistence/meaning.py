@@ -21,6 +21,9 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from actorkit.persistence.model_types import is_model, is_same_model
+from actorkit.persistence.models import info_of, layout_of
+
 __all__ = ["NO_DEFAULT", "altered", "canonical", "fields_of", "is_deeper_than", "parts_of", "shared"]
 
 NO_DEFAULT: Final = object()
@@ -64,7 +67,8 @@ def _altered(meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None
             if cls in _ATOMS and _altered(these, those, name) is None:
                 continue
         for one, other in zip(these, those, strict=True) if len(classes) > 1 or others != classes else ():
-            if type(other) is not cls and not (type(other) in _EQUAL_IS_ENOUGH and one == other):
+            is_alike = one == other if type(other) in _EQUAL_IS_ENOUGH else is_same_model(cls, type(other))
+            if type(other) is not cls and not is_alike:
                 return _differs(name, one, other)
         if (why := _altered_of(cls, these, those, name)) is not None:
             return why
@@ -83,6 +87,8 @@ def _altered_of(cls: Any, meant: Sequence[Any], kept: Sequence[Any], name: str) 
         return _altered_elements(meant, matched, f"{name}[...]")
     if issubclass(cls, list | tuple):
         return _altered_elements(meant, kept, f"{name}[...]")
+    if is_model(cls) and (why := _altered_beside_fields(cls, meant, kept, name)) is not None:
+        return why
     if fields := fields_of(cls):
         # Where records are equal, so are their numbers and texts: those need no look of their own.
         names = _deep_fields(cls) if meant == kept else [field for field, _ in fields]
@@ -99,6 +105,20 @@ def _altered_of(cls: Any, meant: Sequence[Any], kept: Sequence[Any], name: str) 
         if seen(one) != seen(other) and one == one:
             return _differs(name, one, other)
     return None
+
+
+def _altered_beside_fields(cls: Any, meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None:
+    """Compares the private attributes and the extra fields of Pydantic models."""
+    for attribute in cls.__private_attributes__:
+        for one, other in zip(meant, kept, strict=True):
+            if getattr(one, attribute, None) != getattr(other, attribute, None):
+                return (
+                    f"{name or cls.__name__}.{attribute} is a private attribute, which is not stored. Make it a field, "
+                    "or derive it from the fields in model_post_init"
+                )
+    if cls.model_config.get("extra") != "allow":
+        return None
+    return _altered([each.model_extra for each in meant], [each.model_extra for each in kept], f"{name}.model_extra")
 
 
 def _altered_elements(meant: Sequence[Collection[Any]], kept: Sequence[Collection[Any]], name: str) -> str | None:
@@ -181,6 +201,8 @@ def canonical(value: Any) -> Any:
         return sorted([*map(_encode, map(canonical, cast("set[Any]", value)))])
     if isinstance(value, datetime | time):
         return msgspec.to_builtins(value)
+    if is_model(cls):
+        return _canonical_model(value)
     if fields := fields_of(cls):
         meant: dict[str, Any] = {}
         for name, default in sorted(fields):
@@ -193,6 +215,20 @@ def canonical(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [canonical(each) for each in cast("list[Any]", value)]
     return value
+
+
+def _canonical_model(model: Any) -> dict[Any, Any]:
+    """The same as for a dataclass with these fields. A discriminator always counts, as the tag of a struct does."""
+    layout = layout_of(model.__class__)
+    meant: dict[Any, Any] = {}
+    for name, default in sorted(fields_of(model.__class__)):
+        value, usual = getattr(model, name), default()
+        if name in layout.foreign:
+            if value != usual:
+                meant[name] = canonical(layout.foreign[name].dump(value))
+        elif (each := canonical(value)) != canonical(usual) or name in layout.constants:
+            meant[name] = each
+    return {**meant, **canonical(model.model_extra or {})}
 
 
 def _canonical_decimal(value: Decimal) -> Any:
@@ -243,7 +279,7 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
     """The fields of a record (struct, dataclass, attrs, ``NamedTuple``), each with what gives its default; of anything
     else none."""
     try:
-        info = inspect.type_info(cls)
+        info = info_of(cls)
     except (TypeError, NameError):
         return ()
     if not isinstance(info, _RECORDS):
@@ -255,7 +291,7 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
 def _deep_fields(cls: Any) -> tuple[str, ...]:
     """The fields of a record that are declared as more than numbers and texts."""
     known = {name for name, _ in fields_of(cls)}
-    info: Any = inspect.type_info(cls) if known else None
+    info: Any = info_of(cls) if known else None
     return tuple(field.name for field in info.fields if not _is_flat(field.type)) if known else ()
 
 

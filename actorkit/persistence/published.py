@@ -17,6 +17,7 @@ import msgspec
 from actorkit.errors import DeclarationError
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
+from actorkit.persistence.model_types import storable
 from actorkit.persistence.signatures import hints_of
 
 __all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
@@ -121,7 +122,7 @@ class Published(Generic[A, R]):
 
     def as_record(self) -> type[msgspec.Struct]:
         """All that is published: as ``Signature.as_record`` of a method without arguments."""
-        return msgspec.defstruct(self.name, [("return", self.type)])
+        return msgspec.defstruct(self.name, [("return", storable(self.type))])
 
 
 @overload

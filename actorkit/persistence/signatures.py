@@ -22,6 +22,8 @@ import msgspec
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
+from actorkit.persistence.model_types import storable
+from actorkit.persistence.models import dumped, validated
 
 __all__ = ["Signature", "hints_of"]
 
@@ -34,7 +36,7 @@ _LEFT_OPEN: Final[dict[Any, type[Any]]] = {
 }
 """Types of parameters that take several kinds of collections, and the one that handlers get."""
 
-_encode: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
 class Signature:
@@ -103,7 +105,7 @@ class Signature:
     def as_record(self) -> type[msgspec.Struct]:
         """All that calls send, there and back: a record of the arguments and of ``return``."""
         arguments = [(field.name, field.type) for field in msgspec.structs.fields(self._struct)]
-        return msgspec.defstruct(self.name, [*arguments, ("return", self.returns)])
+        return msgspec.defstruct(self.name, [*arguments, ("return", storable(self.returns))])
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
         """The arguments in the parameters' order, defaults filled in, sharing nothing mutable with the caller.
@@ -158,7 +160,8 @@ class Signature:
         Raises ``TypeError`` where they do not fit the signature.
         """
         try:
-            given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=self._struct, strict=False)
+            text = arguments.removeprefix("\ufeff")
+            given = msgspec.json.decode(text, type=self._struct, strict=False, dec_hook=validated)
             return msgspec.structs.astuple(self._arguments.store(given)[1])
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._about_arguments(error)) from error

@@ -18,6 +18,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE, encoder_of
 from actorkit.persistence.fingerprint import fingerprint
 from actorkit.persistence.meaning import altered, shared
+from actorkit.persistence.models import dumped, loaded
 from actorkit.persistence.state import State
 
 __all__ = [
@@ -51,7 +52,7 @@ class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
     state: bytes
 
 
-_encoder = msgspec.msgpack.Encoder()
+_encoder = msgspec.msgpack.Encoder(enc_hook=dumped)
 _decoder = msgspec.msgpack.Decoder(SnapshotBody)
 _FORMAT = 1
 
@@ -90,7 +91,7 @@ def _unencodable_field(state: Any) -> str:
 
 def not_given_again(state: Any, encoded: bytes) -> str | None:
     """Says which part of the state its bytes do not give again; ``None``: they give all of it."""
-    return altered(state, msgspec.msgpack.decode(encoded, type=state.__class__)) or shared(state)
+    return altered(state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)) or shared(state)
 
 
 def encode_snapshot(
@@ -123,7 +124,7 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
             return OTHER_CODE
         if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
             return OTHER_HISTORY
-        return msgspec.msgpack.decode(opened.state, type=entity_type.state)
+        return msgspec.msgpack.decode(opened.state, type=entity_type.state, dec_hook=loaded)
     except UNDECODABLE:
         return UNFIT
 

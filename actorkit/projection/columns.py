@@ -15,6 +15,8 @@ from uuid import UUID
 import msgspec
 import sqlalchemy as sa
 
+from actorkit.persistence.model_types import storable
+from actorkit.persistence.models import dumped, loaded_from_json
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.names import index_name, versioned_name
 from actorkit.projection.table import Table
@@ -125,7 +127,7 @@ class Columns:
                 "str" if is_text_enum else "int" if isinstance(type_, _EnumByValue) else base.__name__
             )
         if type_ is None or name in self._as_json:
-            self._json[name] = declared
+            self._json[name] = storable(declared)
             if base in (str, int):
                 self._plain[name] = base, is_optional  # The view must be able to convert the value.
             type_ = sa.JSON(none_as_null=True)
@@ -162,8 +164,8 @@ class Columns:
             if values[name] not in allowed:
                 raise ValueError(f"{name} is {values[name]!r}, which its Literal type does not allow")
         for name in self._json:
-            values[name] = msgspec.to_builtins(values[name], str_keys=True)
-            msgspec.convert(values[name], self._json[name], strict=False)
+            values[name] = msgspec.to_builtins(values[name], str_keys=True, enc_hook=dumped)
+            msgspec.convert(values[name], self._json[name], strict=False, dec_hook=loaded_from_json)
             json.dumps(values[name], allow_nan=False)
         return values
 
@@ -177,7 +179,7 @@ class Columns:
     def of_sql(self, values: Any) -> Table:
         read = dict(values)
         for name, declared in self._json.items():
-            read[name] = msgspec.convert(read[name], declared, strict=False)
+            read[name] = msgspec.convert(read[name], declared, strict=False, dec_hook=loaded_from_json)
         return self.row(**read)
 
 

@@ -13,6 +13,7 @@ from aiokafka.errors import KafkaError, MessageSizeTooLargeError
 
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import Recorded
+from actorkit.persistence import models
 from actorkit.persistence.events import Event
 from actorkit.projection.events import EventHandler, FailedEvent, Sources, cause_of, handlers_of
 from actorkit.projection.outputs import Output, by_stream
@@ -100,7 +101,7 @@ class Topic(Output):
             "ce_sequence": f"{record.sequence:020}",
             "content-type": "application/json",
         }
-        value = msgspec.json.encode(event.data)
+        value = msgspec.json.encode(event.data, enc_hook=models.shown)
         return Message(record.stream.encode(), value, [(name, text.encode()) for name, text in headers.items()])
 
     async def take(self, db: object, records: Sequence[Recorded]) -> dict[str, FailedEvent]:

@@ -20,6 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Store
+from actorkit.persistence import models
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.meaning import canonical
@@ -156,7 +157,7 @@ async def _made(
 
 
 def _comparable(row: Table) -> _Row:
-    return _Row(msgspec.to_builtins(row, str_keys=True), canonical(msgspec.structs.astuple(row)))
+    return _Row(msgspec.to_builtins(row, str_keys=True, enc_hook=models.shown), canonical(msgspec.structs.astuple(row)))
 
 
 async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:

@@ -19,6 +19,7 @@ import msgspec
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.models import loaded
 from actorkit.persistence.snapshots import encode_state, not_given_again
 from actorkit.testing.rendering import differences, indented, shown
 
@@ -43,7 +44,7 @@ def encoded_state(entity_type: EntityType, state: Any) -> bytes:
     except ValueError as error:
         raise AssertionError(f"{name} cannot be stored as a snapshot: {error}\n{indented(shown(state))}") from error
     try:
-        msgspec.msgpack.decode(encoded, type=entity_type.state)
+        msgspec.msgpack.decode(encoded, type=entity_type.state, dec_hook=loaded)
     except UNDECODABLE as error:
         raise AssertionError(
             f"{name} holds something that its declaration does not allow, so its snapshots cannot be read: {error}\n"
@@ -56,7 +57,7 @@ def same_state(entity_type: EntityType, one: bytes, other: bytes) -> bool:
     """Sets and dicts may be encoded in another order and still be the same."""
     if one == other:
         return True
-    decoder = msgspec.msgpack.Decoder(entity_type.state)
+    decoder = msgspec.msgpack.Decoder(entity_type.state, dec_hook=loaded)
     same: bool = decoder.decode(one) == decoder.decode(other)
     return same
 

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import EventError
+from actorkit.persistence import models
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
@@ -177,10 +178,10 @@ def _members(record: msgspec.Struct) -> dict[str, Any]:
     values = {stored: getattr(record, name) for stored, name in pairs}
     plain = {stored: value for stored, value in values.items() if value is not msgspec.UNSET}
     try:
-        encoded = msgspec.json.encode(plain, order="deterministic")
+        encoded = msgspec.json.encode(plain, order="deterministic", enc_hook=models.shown)
     except TypeError:
         # Keys that are no text have no order; sets are in the way only together with them.
-        encoded = msgspec.json.encode(plain)
+        encoded = msgspec.json.encode(plain, enc_hook=models.shown)
     return msgspec.json.decode(encoded, type=dict[str, Any])
 
 

@@ -457,11 +457,11 @@ def test_a_field_of_structs_in_a_dataclass_is_refused() -> None:
         Encoding(Order, "it cannot be stored")
 
 
-def test_a_type_that_only_pydantic_can_read_is_refused_with_the_way_out() -> None:
-    class Order:
-        """As pydantic makes them."""
+def test_a_pydantic_1_model_is_refused_with_the_way_out() -> None:
+    from pydantic import v1
 
-        def model_dump_json(self) -> str: ...
+    class Order(v1.BaseModel):
+        buyer: str
 
-    with pytest.raises(DeclarationError, match=r"Order is a pydantic model.*model_dump_json\(\).*dataclass"):
+    with pytest.raises(DeclarationError, match=r"Order is a Pydantic 1 model"):
         Encoding(Order, "it cannot be stored")

@@ -1,0 +1,193 @@
+"""How the types in Pydantic models, and unions of models, are declared to msgspec. Pure."""
+
+from __future__ import annotations
+
+import enum
+import sys
+from datetime import date, datetime
+from functools import cache
+from types import GenericAlias, NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Literal,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+import msgspec
+from msgspec import NODEFAULT
+
+__all__ = ["Choice", "Foreign", "field_type", "generic_base", "is_model", "is_same_model", "name_of", "storable"]
+
+
+@cache
+def is_model(cls: Any) -> bool:
+    """True if this is a subclass of ``pydantic.BaseModel``."""
+    main = sys.modules.get("pydantic.main")
+    return main is not None and isinstance(cls, type) and not get_args(cls) and issubclass(cls, main.BaseModel)
+
+
+def is_same_model(one: Any, other: Any) -> bool:
+    """True of ``Page`` and ``Page[Item]``, whose instances Pydantic treats as equal."""
+    return is_model(one) and is_model(other) and generic_base(one) is generic_base(other)
+
+
+def generic_base(cls: Any) -> Any:
+    return cls.__pydantic_generic_metadata__["origin"] or cls
+
+
+class _Anything(type):
+    def __instancecheck__(cls, instance: object) -> bool:
+        # msgspec checks that a hook returns an instance of the custom type.
+        return True
+
+
+class _StandIn(metaclass=_Anything):
+    """Takes the place of a type in a declaration, so that msgspec calls the hooks for it."""
+
+    declared: ClassVar[Any]
+
+
+class Choice(_StandIn):
+    """A union of a model with other types."""
+
+    models: ClassVar[dict[str, Any]]
+    others: ClassVar[Any]
+    """The union of the members that are not models, or ``NODEFAULT``."""
+
+
+class Foreign(_StandIn):
+    """The type of a model's field that only Pydantic can write, such as ``HttpUrl``. It is stored in its JSON form."""
+
+    adapter: ClassVar[Any]
+
+    @classmethod
+    def of(cls, name: str, declared: Any, adapter: Any) -> type[Foreign]:
+        """Returns the stand-in for one field."""
+        return cast("type[Foreign]", _Anything(name, (cls,), {"declared": declared, "adapter": adapter}))
+
+    @classmethod
+    def dump(cls, value: Any) -> Any:
+        stored = cls.adapter.dump_python(value, mode="json", round_trip=True, by_alias=True, warnings="error")
+        return sorted(stored, key=repr) if isinstance(value, set | frozenset) else stored
+
+
+def storable(declared: Any) -> Any:
+    """Returns the type with a ``Choice`` for each union that contains a model, which msgspec would refuse.
+
+    The annotations of structs within the type are replaced in the same way.
+    """
+    return _Rewriter().type(declared) if "pydantic.main" in sys.modules else declared
+
+
+class _Rewriter:
+    """Rewrites a type. Parts that need no change stay the same objects."""
+
+    def __init__(self) -> None:
+        self._seen: set[Any] = set()
+
+    def type(self, declared: Any) -> Any:
+        origin, given = get_origin(declared), get_args(declared)
+        if origin is Literal:
+            return declared
+        if origin is Annotated:
+            inner = self.type(given[0])
+            return declared if inner is given[0] else cast("Any", Annotated)[inner, *given[1:]]
+        base = origin or declared
+        if hasattr(base, "__value__") and not given and base not in self._seen:  # an alias made by ``type``
+            self._seen.add(base)
+            value = self.type(base.__value__)
+            self._seen.remove(base)
+            return declared if value is base.__value__ else value
+        if isinstance(base, msgspec.StructMeta) and base not in self._seen:
+            self._seen.add(base)
+            self._struct(base)
+        parts = tuple(map(self.type, given))
+        is_unchanged = all(part is before for part, before in zip(parts, given, strict=True))
+        if origin in (Union, UnionType):
+            return declared if is_unchanged and not _needs_choice(parts) else _union(parts)
+        return declared if is_unchanged else GenericAlias(cast("Any", origin), parts)
+
+    def _struct(self, cls: Any) -> None:
+        hints = get_type_hints(cls, include_extras=True)
+        for name in cls.__struct_fields__:
+            if name in hints and (rewritten := self.type(hints[name])) is not hints[name]:
+                cls.__annotations__ = {**cls.__annotations__, name: rewritten}
+
+
+def _needs_choice(members: tuple[Any, ...]) -> bool:
+    return any(map(is_model, members)) and sum(member is not NoneType for member in members) > 1
+
+
+def _union(members: tuple[Any, ...]) -> Any:
+    union: Any = Union
+    if not _needs_choice(members):
+        return union[members]
+    models = {generic_base(member).__name__: member for member in members if is_model(member)}
+    if len(models) < sum(map(is_model, members)):
+        raise TypeError(f"two models in {union[members]} have the same class name. Rename one of them")
+    others = tuple(member for member in members if not is_model(member))
+    attributes = {"declared": union[members], "models": models, "others": union[others] if others else NODEFAULT}
+    choice = _Anything(" | ".join(map(name_of, members)), (Choice,), attributes)
+    return union[choice, None] if NoneType in members else choice
+
+
+def field_type(annotation: Any, *, enum_values: bool) -> Any:
+    """Returns the type of the values in a model's field, without constraints. Raises ``TypeError`` for a secret."""
+    return _FieldRewriter(enum_values=enum_values).type(annotation)
+
+
+class _FieldRewriter(_Rewriter):
+    """Also reduces Pydantic's own types to the classes of their values."""
+
+    def __init__(self, *, enum_values: bool) -> None:
+        super().__init__()
+        self._enum_values = enum_values
+
+    def type(self, declared: Any) -> Any:
+        import pydantic
+
+        if get_origin(declared) is Annotated:
+            return self.type(get_args(declared)[0])
+        if isinstance(declared, TypeVar) or declared is pydantic.JsonValue:
+            return Any
+        base = get_origin(declared) or declared
+        if not isinstance(base, type):
+            return super().type(declared)
+        if issubclass(base, pydantic.Secret | pydantic.SecretStr | pydantic.SecretBytes):
+            raise TypeError("it is a secret, and the journal would hold it as plain text. Store a reference to it")
+        if self._enum_values and issubclass(base, enum.Enum):
+            return cast("Any", Literal)[tuple(member.value for member in base)]
+        return _plain_types().get(base) or super().type(declared)
+
+
+@cache
+def _plain_types() -> dict[Any, Any]:
+    import pydantic
+
+    return {
+        pydantic.EmailStr: str,
+        pydantic.PastDate: date,
+        pydantic.FutureDate: date,
+        pydantic.PastDatetime: datetime,
+        pydantic.FutureDatetime: datetime,
+        pydantic.AwareDatetime: Annotated[datetime, msgspec.Meta(tz=True)],
+        pydantic.NaiveDatetime: Annotated[datetime, msgspec.Meta(tz=False)],
+    }
+
+
+def name_of(declared: Any) -> str:
+    """Names a type in the same way in every version of Python and Pydantic, since event schemas store the name."""
+    origin, parts = get_origin(declared), get_args(declared)
+    if origin is Annotated:
+        return name_of(parts[0])
+    if origin in (Union, UnionType):
+        return " | ".join(sorted(map(name_of, parts)))
+    name = str(getattr(origin or declared, "__name__", declared))
+    return f"{name}[{', '.join(map(name_of, parts))}]" if parts else name
