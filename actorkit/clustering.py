@@ -36,7 +36,7 @@ class NoTransport:
         return address
 
     async def connect(self, address: str, opened: Callable[[Link], LinkHandler]) -> None:
-        raise ConnectionFailed(address, "only this process has its journal")
+        raise ConnectionFailed(address, "this node's journal is in memory, so it cannot have peers")
 
     async def close(self) -> None:
         pass
@@ -62,8 +62,8 @@ class Clustering:
         largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
         if settings.remoting.wire.message_max_bytes < largest:
             raise ConfigurationError(
-                f"message_max_bytes is {settings.remoting.wire.message_max_bytes}, but what the journal stores may be "
-                f"sent in messages of up to {largest} bytes: give it at least that, on every node"
+                f"WireSettings.message_max_bytes is {settings.remoting.wire.message_max_bytes}, but the journal's "
+                f"records may need messages of up to {largest} bytes. Set it to at least that size on every node."
             )
         self._node = node
         self._store = store

@@ -56,16 +56,18 @@ class PersistenceId(NamedTuple):
     def checked(cls, type: str, id: str) -> PersistenceId:
         """Raises ``InvalidId`` on an empty or overlong id; any other text is a valid id."""
         if not isinstance(id, str):
-            raise InvalidId(f"an id of {type} is a string, not {id!r}")
+            raise InvalidId(f"An id of {type} must be a string, not {id!r}.")
         if not id or len(id) > ENTITY_ID_MAX_CHARS:
             raise InvalidId(
-                f"an id of {type} has 1 to {ENTITY_ID_MAX_CHARS} characters, this one has {len(id)}: {id[:40]!r}"
+                f"An id of {type} must have 1 to {ENTITY_ID_MAX_CHARS} characters, but {id[:40]!r} has {len(id)}."
             )
         if not id.isascii():
             try:
                 id.encode()
             except UnicodeEncodeError as error:
-                raise InvalidId(f"{id[:40]!r} is no id of {type}: it cannot be written as UTF-8") from error
+                raise InvalidId(
+                    f"{id[:40]!r} is not a valid id of {type}, because it cannot be encoded as UTF-8."
+                ) from error
         return cls(type, id)
 
     @classmethod
@@ -73,7 +75,7 @@ class PersistenceId(NamedTuple):
         """The entity of a stream's name; the type has no slash, the id may."""
         type, slash, id = stream.partition("/")
         if not slash:
-            raise InvalidId(f"{stream!r} is not the name of a stream: expected type/id")
+            raise InvalidId(f"{stream!r} is not an entity name. Use the form type/id, such as wallet/w-1.")
         return cls(type, id)
 
 

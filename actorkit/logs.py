@@ -77,7 +77,7 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
     """
     threshold = logging.getLevelNamesMapping().get(level.upper()) if isinstance(level, str) else level
     if threshold is None:
-        raise ValueError(f"{level!r} is no log level: use one of {', '.join(logging.getLevelNamesMapping())}")
+        raise ValueError(f"{level!r} is not a log level. Use one of {', '.join(logging.getLevelNamesMapping())}.")
     out = stream if stream is not None else sys.stderr
     processors: list[Any] = [
         add_context,

@@ -1,4 +1,4 @@
-"""The composition root (a shell): the public ``ActorSystem``, and the only place that wires the parts together."""
+"""`ActorSystem` and `run`. This module is the only place that wires the other packages together."""
 
 from __future__ import annotations
 
@@ -70,11 +70,14 @@ _log = structlog.get_logger("actorkit.node")
 _EXIT_STATUS_AFTER_FAILED_SYNC = 70
 _NOT_STARTED = "it has not been started"
 _FORKED = (
-    "this ActorSystem was started before the process forked, and only the parent can use it: start it after the fork, "
-    "for example in the application's lifespan"
+    "This ActorSystem was started before the process forked, so only the parent can use it. Start it after the fork, "
+    "for example in the application's lifespan."
 )
 _NEWER_SHOWN = 20
-_NEWER = "a newer program has stored events that this one cannot use: entities that have some are unavailable here"
+_NEWER = (
+    "A newer program has stored events that this one cannot read. Entities with such events are unavailable on this "
+    "node until it is upgraded."
+)
 _GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS = 20_000, 50, 100
 
 
@@ -83,7 +86,7 @@ def exit_process(error: JournalFailed) -> None:
 
     Nothing is flushed or released on the way out, since that would be done with what may not be true.
     """
-    _log.critical("node.journal_failed", why=str(error), action="the process ends now; start it again")
+    _log.critical("node.journal_failed", why=str(error), action="The process exits now. Restart it.")
     logs.drain()
     os._exit(_EXIT_STATUS_AFTER_FAILED_SYNC)
 
@@ -94,29 +97,42 @@ def _identity(name: str | None, incarnation: bytes) -> NodeId:
 
 
 class ActorSystem:
-    """Actors and entities of one process, on one journal. All processes that have the same journal are one cluster.
+    """One node: the entities, workflows and plain actors of this process.
 
-    ::
+    All processes that use the same journal form one cluster::
 
         async with ActorSystem(journal="sqlite:///pools.db") as system:
             reservation = await system.get(Pool, "gpu-a100").reserve(3)
 
-    ``journal`` is a URL (``sqlite:///relative.db``, ``postgresql://host/database``, ``memory://``) or a store.
-    ``shards`` is fixed when the journal is created; give it again only to have it checked. ``entities`` are the classes
-    whose published values are to be there from the start. ``on_fatal`` is called when the store failed in a way after
-    which the process must not go on; it ends the process unless given otherwise.
+    Nodes authenticate each other with a secret that is stored in the journal.
 
-    ``dependencies`` replaces dependencies of steps in this system, as in ``[http.override(client)]``.
+    Args:
+        journal: A URL (`sqlite:///relative.db`, `postgresql://host/database`, `memory://`) or a store object.
+        name: The node's name, which no other running node may have. Defaults to the host name with a random suffix.
+        shards: The number of shards of a new journal, 256 by default. It cannot be changed later. For an existing
+            journal it is only checked.
+        entities: Entity classes whose published values must be available from the start. Needed only for a class that
+            is defined after the start, or that shares its name with another.
+        dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
+        owns: Pass `False` for a client, such as a web worker or a script. It makes calls and owns no shards.
+        listen: The `host:port` on which to listen for other nodes. Defaults to a free port on the address through which
+            this machine reaches the journal.
+        advertise: The `host:port` that other nodes use to reach this one, if it differs from `listen`.
+        tls: TLS contexts that encrypt the traffic between nodes. See `actorkit.remoting.mutual_tls`.
+        labels: Facts about this node that other nodes see in `Member`, such as its HTTP address. They are read when the
+            system starts.
+        operations: The `host:port` of the HTTP server for health checks, metrics and inspection, such as
+            `127.0.0.1:9180`. Defaults to the environment variable `ACTORKIT_OPERATIONS`. If that is unset, or the value
+            is empty, there is no server. If the port is taken, a free one is used and advertised.
+        settings: Limits and timeouts.
+        clock: Replaces the system clock, for tests.
+        randomness: Replaces the random source, for tests.
+        transport: Replaces the network transport between nodes.
+        on_fatal: Called when the store has failed in a way that the process must not survive. The default exits the
+            process with status 70.
 
-    ``owns=False`` is for programs that only ask: a job, a web worker. ``listen`` is where the other nodes reach this
-    one, ``host:port``: a free port of the address by which it reaches the store, unless given; ``advertise`` where they
-    reach it if that is another address than it can listen on. Who knows the store knows its secret, and nobody else is
-    let in; ``tls`` encrypts what they say to each other, too. ``labels`` are facts that others are to know of this
-    node, such as its HTTP address, as they are when it starts.
-
-    ``operations`` is where health, metrics, members, shards and entities are served over HTTP, as in
-    ``127.0.0.1:9180``: by default what the environment variable ``ACTORKIT_OPERATIONS`` says, and nowhere where that is
-    not set, or for an empty text. Where another process has the port, a free one is taken, which the others are told.
+    Raises:
+        ConfigurationError: The journal URL is invalid.
     """
 
     def __init__(
@@ -159,7 +175,7 @@ class ActorSystem:
         self.node = _identity(name, self._randomness.token(8))
         self.counters = Counters()
         self.standby = StandbyWatch()
-        """Whether the journal requires a standby, and has one; for experts."""
+        """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
         self._read_only = isinstance(self.store, StandbyStore) and self.store.read_only
         self._forms = KnownForms()
         self._stage = _NOT_STARTED
@@ -170,8 +186,9 @@ class ActorSystem:
         """The resources that are to be closed, in the opposite order of opening."""
         self._failed: JournalFailed | None = None
         self.loop: asyncio.AbstractEventLoop
-        """The event loop on which it was started. From other threads, calls go there by
-        ``asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop)``."""
+        """The event loop on which the system was started. To call from another thread, use
+        `asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop)`.
+        """
         self.runtime: ActorRuntime
         self.writer: GroupCommit
         self.region: Region
@@ -180,28 +197,32 @@ class ActorSystem:
         self.courier: Relay
         self._inbox: Inbox | None = None
         self.runner: Runner
-        """The workflows that run here; for experts."""
+        """Executes workflow runs on this node. For advanced use."""
         self._ends: Ends
         self.clustering: Clustering
-        """The node's part in the cluster; for experts."""
+        """This node's membership and connections. For advanced use."""
 
     # ----------------------------------------------------------------------------------------------------- life cycle
 
     async def start(self) -> None:
-        """Opens the journal and takes calls.
+        """Opens the journal and starts accepting calls. `async with` calls this for you.
 
-        Raises ``JournalError`` where the journal cannot be opened, ``EventMismatch`` where the classes of this program
-        do not fit the events in it, and ``ConfigurationError`` where the system runs already, or cannot listen where it
-        should.
+        If the start fails, everything is closed again. A stopped system can be started again, as a new incarnation of
+        the node. If structlog is not configured yet, this sends its output to stderr, without the values of local
+        variables.
 
-        If it raises, everything is closed again. After ``stop`` it may be started again, as another incarnation. Where
-        nobody has configured structlog, its lines go to stderr from now on, without the values of local variables.
+        Raises:
+            JournalError: The journal cannot be opened.
+            EventMismatch: The classes of this program are incompatible with the stored events.
+            ConfigurationError: The system is already running, or cannot listen on its address.
         """
         if not structlog.is_configured():
             logs.configure()
         self._check_not_forked()
         if not self._stage:
-            raise ConfigurationError("this ActorSystem has been started already")
+            raise ConfigurationError(
+                "This ActorSystem has already been started. Call stop() before you start it again."
+            )
         self.loop = asyncio.get_running_loop()
         if self._process is not this_process():
             # Made before a fork. The siblings have the same identity, and perhaps the same seed.
@@ -369,7 +390,11 @@ class ActorSystem:
         await self.clustering.cluster.stop()
 
     async def stop(self) -> None:
-        """Lets calls in progress end, within bounds, gives everything up in order and closes the journal."""
+        """Stops the node. `async with` calls this for you.
+
+        Waits up to `ShardingSettings.drain_timeout_s` for calls in progress, releases the shards and closes the
+        journal.
+        """
         if self._stage:
             return
         self._check_here(reads=True)
@@ -387,17 +412,19 @@ class ActorSystem:
         await self.stop()
 
     async def served(self) -> None:
-        """Returns when this node is a member and serves its share of the shards. Calls need not wait for that."""
+        """Waits until this node is a cluster member and serves its share of the shards. Calls work before that too."""
         self._check_here()
         await self.clustering.cluster.joined()
         await self.region.leases.served()
 
     async def leave(self, *, after_s: float = 0.0) -> None:
-        """Hands all shards over to the other nodes, and goes on sending calls to them; what comes next is ``stop``.
+        """Hands off all shards to the other nodes, in preparation for `stop`.
 
-        From now on the node is not ``ready``; it begins ``after_s`` later, when balancers have seen that. Returns when
-        nothing is owned here any more, or nobody is there to take it; at the latest after
-        ``ShardingSettings.drain_timeout_s``.
+        The node stops being `ready` at once, and keeps forwarding calls. This method returns when the node owns no
+        shards or no other node can take them, and at the latest after `ShardingSettings.drain_timeout_s`.
+
+        Args:
+            after_s: Seconds to wait before the hand-off, so that load balancers notice that the node is not ready.
         """
         self._check_here()
         self._leaving = True
@@ -406,24 +433,31 @@ class ActorSystem:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The nodes of the cluster, as this one sees it, by name. Raises ``ConfigurationError`` before the start."""
+        """The nodes of the cluster as this node sees them, sorted by name.
+
+        Raises:
+            ConfigurationError: The system has not been started.
+        """
         self._check_started()
         return self.clustering.cluster.members
 
     def follow_members(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Yields the members now, and again whenever they have changed, until the system has stopped.
+        """Follows the cluster's membership until the system stops.
 
-        A reader that takes its time misses what was in between, and reads the newest. Raises ``ConfigurationError``
-        before the start.
+        Yields:
+            The current members, and then the members after each change. A slow reader skips to the newest value.
+
+        Raises:
+            ConfigurationError: The system has not been started.
         """
         self._check_here()
         return self.clustering.cluster.follow()
 
     @property
     def ready(self) -> str | None:
-        """``None`` if this node is a full member, and its read model has caught up; else why not.
+        """`None` if this node is a full member and its read model has caught up; otherwise the reason why not.
 
-        What it can do it does also before and after.
+        Use it for readiness checks. A node that is not ready still serves the calls that it can.
         """
         if self._failed is not None:
             return f"the journal has failed: {self._failed}"
@@ -441,19 +475,20 @@ class ActorSystem:
         if waits_for := cluster.joining_state:
             return f"it is joining the cluster: {cluster.store_failure or waits_for}"
         if not cluster.valid():
-            return ": ".join(filter(None, ["its journal does not answer, or takes nothing", cluster.store_failure]))
+            return ": ".join(
+                filter(None, ["its journal does not respond or does not accept writes", cluster.store_failure])
+            )
         if not self._has_served:
             if self.region.leases.waits_for_shards:
-                return "it waits for its shards"
+                return "it is waiting for its shards"
             self._has_served = True
         return self.read_model.not_ready
 
     @property
     def read_model_age_s(self) -> float:
-        """The longest time for which other nodes may have committed something that the read model does not show.
+        """An upper bound, in seconds, on how far the read model is behind the commits of other nodes.
 
-        Infinite before it has been read; 0 while nobody else is there, since entities of this process publish what they
-        commit.
+        It is infinite until the read model has loaded, and 0 while this is the only node.
         """
         return self.read_model.oldest_s
 
@@ -469,10 +504,20 @@ class ActorSystem:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """A reference to one entity, typed as its class, with the class's commands and queries only; or to one run of a
-        workflow.
+        """Returns a reference to an entity or a workflow run. This does no I/O.
 
-        Every id exists: the first call brings the entity into memory. Ids have 1 to 256 characters.
+        An entity does not have to be created: the first call to an id activates it.
+
+        Args:
+            cls: An entity class, or a function marked with `@workflow`.
+            id: The id of the entity or run, 1 to 256 characters.
+
+        Returns:
+            For an entity, a reference that is typed as the class and has its commands and queries. For a workflow, a
+            `RunReference`.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
         """
         if not isinstance(cls, type):
             self._check_started()
@@ -488,13 +533,26 @@ class ActorSystem:
         step: str | None = None,
         started_before: datetime | None = None,
     ) -> RunListing:
-        """The runs of a workflow, as in ``async for run in system.runs(order, phase="waiting")``, or by ``page``.
+        """Lists the runs of a workflow: `async for run in system.runs(order, phase="waiting")`.
 
-        It reads the journal's table of runs and activates none of them. Raises ``ValueError`` for an unknown phase.
+        The listing reads the journal and activates no run.
+
+        Args:
+            workflow: A function marked with `@workflow`.
+            phase: Only runs in this phase, or in one of these phases.
+            step: Only runs that are at this step, such as `Wallet.hold`.
+            started_before: Only runs that started before this time.
+
+        Returns:
+            A listing to iterate over with `async for`, or to read in pages with its `page` method.
+
+        Raises:
+            TypeError: `workflow` is not a workflow.
+            ValueError: A phase is unknown.
         """
         self._check_here()
         if not isinstance(workflow, Workflow):
-            raise TypeError(f"{workflow!r} is not a workflow: pass a function marked with @workflow")
+            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
         return RunListing(self.store, workflow.name, phase=phase, step=step, started_before=started_before)
 
     async def state_at(
@@ -505,13 +563,25 @@ class ActorSystem:
         version: int | None = None,
         time_us: int | None = None,
     ) -> Past[S]:
-        """The state of an entity after event ``version``, or after its last event not later than ``time_us``.
+        """Returns a past state of an entity. This reads the journal and does not affect the live entity.
 
-        Reads the journal and does not disturb the live entity. Give exactly one of the two (``ValueError``). Raises
-        ``VersionNotReached`` for a version that does not exist yet.
+        Args:
+            cls: The entity class.
+            id: The entity's id.
+            version: Return the state after the event with this number.
+            time_us: Return the state after the last event at or before this time, in microseconds since 1970 UTC.
+
+        Returns:
+            The state, with the version and time of its last event.
+
+        Raises:
+            ValueError: Both or neither of `version` and `time_us` were given.
+            VersionNotReached: The version does not exist yet.
         """
         if (version is None) == (time_us is None) or (version is not None and version < 0):
-            raise ValueError("give either a version of at least 0, or a time in microseconds since 1970 UTC")
+            raise ValueError(
+                "state_at() needs exactly one of a version (0 or higher) and a time in microseconds since 1970 UTC."
+            )
         self._check_here(reads=True)
         if self._read_only:
             self._forms.admit(entity_type := entity_type_of(cls))
@@ -528,15 +598,27 @@ class ActorSystem:
         return cast("Past[S]", past)
 
     def view(self, published: Published[Any, R]) -> View[R]:
-        """The read model of one published method, as in ``system.view(Pool.availability)``.
+        """Returns the read model of a published method: `system.view(Pool.availability)`.
 
-        It is there from the start; ``ready`` says when all that the journal has is in it. Raises ``ConfigurationError``
-        for a class that was defined later, or of whose name there are several, unless it is among ``entities``.
+        The view can be used at once. It is complete when the system is `ready`.
+
+        Args:
+            published: A method marked with `@published`, accessed through its class.
+
+        Returns:
+            The published values of all entities of the class, by entity id.
+
+        Raises:
+            DeclarationError: The argument is not a published method of an entity class.
+            ConfigurationError: The class was defined after the start or shares its name with another, and is not in
+                `entities`.
         """
         if not isinstance(published, Published):
-            raise DeclarationError(f"{published!r} publishes nothing: a view is of a method marked with @published")
+            raise DeclarationError(f"{published!r} is not published. Pass a method marked with @published to view().")
         if published.owner is None:
-            raise DeclarationError(f"{published.name} is not a method of a persistent actor")
+            raise DeclarationError(
+                f"{published.name} is not a method of a PersistentActor. Use @published only in an entity class."
+            )
         entity_type = self._registered(published.owner)
         return self.read_model.view(entity_type, published)
 
@@ -559,14 +641,14 @@ class ActorSystem:
         self._check_not_forked()
         if self._read_only and not reads:
             raise ConfigurationError(
-                "this ActorSystem has read_only=true in its journal URL, so it offers only state_at() and shards(): "
-                "use the primary's URL for everything else"
+                "This ActorSystem has read_only=true in its journal URL, so it offers only state_at() and shards(). "
+                "Use the primary's URL for everything else."
             )
         if self._stage == _NOT_STARTED:
-            raise ConfigurationError("this ActorSystem has not been started: use it in `async with`, or await start()")
+            raise ConfigurationError("This ActorSystem has not been started. Use it in `async with`, or await start().")
 
     def entity_type(self, name: str) -> EntityType | None:
-        """The declaration of an entity type by its name; ``None``: there is none here. For experts."""
+        """Returns the declaration of the entity type with this `name`, or `None` if it is unknown. For advanced use."""
         return declared_types(self._entities).get(name)
 
     def _registered(self, cls: type[Any]) -> EntityType:
@@ -578,7 +660,16 @@ class ActorSystem:
     def spawn(
         self, factory: Callable[[], Actor[M]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[M]:
-        """Starts a plain actor at the top of the tree: no journal, no sharding, gone with the process."""
+        """Starts a top-level plain actor. It has no journal, is not sharded, and ends with the process.
+
+        Args:
+            factory: Creates the actor, at the start and at each restart. An `Actor` subclass without arguments will do.
+            name: The actor's name, unique among top-level actors. Generated if omitted.
+            mailbox: The capacity of its mailbox. Defaults to `ActorSettings.mailbox_max`.
+
+        Returns:
+            A reference that accepts messages at once.
+        """
         self._check_started()
         return self.runtime.spawn(factory, name, mailbox=mailbox)
 
@@ -590,19 +681,26 @@ def _listening(address: str, purpose: str) -> Generator[None]:
         yield
     except OSError as error:
         why = os.strerror(error.errno) if error.errno else str(error)
-        raise ConfigurationError(f"{address} cannot be listened on for {purpose}: {why}") from error
+        raise ConfigurationError(
+            f"Cannot listen on {address} for {purpose}: {why}. Choose another address or port."
+        ) from error
 
 
 def run(main: Coroutine[Any, Any, R]) -> R:
-    """``asyncio.run`` as a server process wants it: it ends in order at SIGTERM and Ctrl-C, without a traceback.
+    """Runs a coroutine like `asyncio.run`, with the signal handling and tuning that a server needs.
 
-    ``main`` is cancelled then, so that an ``async with ActorSystem(...)`` in it is left: its shards go to other nodes,
-    and the process ends with 128 and the signal's number, or with 0 after ``actorkit drain``. A second signal ends it
-    at once.
+    SIGTERM or Ctrl-C cancels `main`, so an `async with ActorSystem(...)` block exits and hands off its shards. The
+    process then exits without a traceback, with status 128 plus the signal number, or 0 after `actorkit drain`. A
+    second signal ends the process at once.
 
-    It runs on uvloop where the platform has it, and with fewer collections. A busy system makes many short-lived
-    objects; Python's defaults look for garbage among them every 700 allocations, which takes a sixth of the time. What
-    exists before ``main`` runs (modules, classes) is not looked at any more.
+    The loop is uvloop where that is available. Garbage collection runs less often, because Python's default thresholds
+    cost a busy node a sixth of its time. Objects that exist before `main` starts are excluded from collection.
+
+    Args:
+        main: The program's main coroutine.
+
+    Returns:
+        The result of `main`.
     """
     gc.freeze()
     gc.set_threshold(_GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS)

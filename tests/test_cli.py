@@ -58,8 +58,8 @@ async def test_a_node_that_cannot_be_drained_is_named_with_what_to_do(tmp_path: 
     url = f"sqlite:///{tmp_path}/boxes.db"
     async with ActorSystem(url, name="n1") as system:
         await system.served()
-        assert "there is no node 'n2': there are n1" in (await command("drain", "n2", "--journal", url)).output
-        assert "start it with operations=" in (await command("drain", "n1", "--journal", url)).output
+        assert re.search("'n2'.* n1", (await command("drain", "n2", "--journal", url)).output)
+        assert "--operations" in (await command("drain", "n1", "--journal", url)).output
 
 
 async def test_top_shows_what_nodes_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +69,7 @@ async def test_top_shows_what_nodes_do(tmp_path: Path, monkeypatch: pytest.Monke
         await system.get(Box, "bob").open()
         shown = await command("top", "--once", "--every-s", "0.5", "--journal", url)
         assert re.search(r"n1\W+up\W+1\W+0\W", shown.output), shown.output
-        assert "no operations port" in shown.output
+        assert "--operations" in shown.output
 
 
 async def test_the_history_of_an_entity_is_shown_with_the_state_after_each_event(
@@ -106,7 +106,7 @@ async def test_the_history_of_an_entity_is_shown_with_the_state_after_each_event
         ["letter-box/bob", "--at", "4"],
         ["letter-box/bob", "--at", "9" * 30],
     ):
-        assert "there is no event of" in (await command("history", *nothing, "--journal", url)).output
+        assert "no event" in (await command("history", *nothing, "--journal", url)).output
     assert (await command("history", "letter-box/bob", "--at", "noon", "--journal", url)).exit_code == 2
 
 
@@ -154,7 +154,7 @@ async def test_commands_about_a_journal_take_it_by_option_too(tmp_path: Path) ->
     url = f"sqlite:///{tmp_path}/boxes.db"
     await command("journal", "init", url)
     assert (await command("journal", "stats", "--json", "--journal", url)).exit_code == 0
-    assert "name the JOURNAL" in (await command("journal", "stats")).output
+    assert "--journal" in (await command("journal", "stats")).output
 
 
 async def test_passwords_are_not_shown(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ async def test_what_a_journal_has_is_counted_and_what_it_lacks_is_found(tmp_path
             await system.get(Box, name).take("one")
         counted = json.loads((await command("journal", "stats", url, "--json")).stdout)
         assert (counted["types"]["letter-box"]["entities"], counted["types"]["letter-box"]["events"]) == (2, 4)
-        assert "4 records: all there" in (await command("journal", "verify", url)).output
+        assert "4 records" in (await command("journal", "verify", url)).output
     with closing(sqlite3.connect(tmp_path / "boxes.db")) as db:
         db.execute("DELETE FROM record WHERE row = 1")
         db.commit()
@@ -275,13 +275,13 @@ async def test_refused_messages_are_listed_delivered_again_and_dropped(
         assert (await messages(tmp_path, "drop", "2")).output == "1 dropped\n"
         again = await messages(tmp_path, "drop", "2", "99")
         assert again.exit_code == 1
-        assert "there is no refused message 2, 99" in again.output
+        assert "2, 99" in again.output
         await bob.open()
-        assert (await messages(tmp_path, "retry", "3")).output == "1 to be delivered again\n"
+        assert (await messages(tmp_path, "retry", "3")).output == "1 queued for redelivery\n"
         async with asyncio.timeout(60):
             while await bob.came() != ["three"]:
                 await asyncio.sleep(0.01)
-            assert (await messages(tmp_path, "retry", "--all")).output == "2 to be delivered again\n"
+            assert (await messages(tmp_path, "retry", "--all")).output == "2 queued for redelivery\n"
             while sorted(await bob.came()) != ["four", "one", "three"]:
                 await asyncio.sleep(0.01)
         assert "take(" not in (await messages(tmp_path, "list")).output
@@ -308,9 +308,9 @@ async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, reques
         assert refused.exit_code == 1
         assert "`actorkit journal init` makes one" in refused.output
     for _ in range(2):
-        assert (await command("journal", "init", url, "--shards", "8")).output == "it has 8 shards\n"
+        assert (await command("journal", "init", url, "--shards", "8")).output == "The journal has 8 shards.\n"
     for fitting in ("check", "upgrade"):
-        assert (await command("journal", fitting, url)).output == "it fits\n"
+        assert (await command("journal", fitting, url)).output == "The journal is ready to use.\n"
 
 
 @pytest.mark.slow
@@ -323,7 +323,7 @@ async def test_a_journal_is_copied(tmp_path: Path, postgres: PostgresServer) -> 
         await system.get(Box, "bob").open()
         await system.get(Box, "bob").take("one")
         assert "use the journal" in (await command("journal", "copy", *places)).output
-        assert "run this again" in (await command("journal", "copy", *places, "--in-use")).output
+        assert "not complete" in (await command("journal", "copy", *places, "--in-use")).output
     copied = await command("journal", "copy", *places)
     assert copied.exit_code == 0, copied.output
     async with ActorSystem(places[1]) as system:
@@ -336,7 +336,7 @@ async def test_messages_are_those_of_a_journal_that_is_there(tmp_path: Path) -> 
     assert missing.exit_code == 1
     assert f"there is no journal {tmp_path}/boxes.db" in missing.output
     assert not (tmp_path / "boxes.db").exists()
-    assert "in the memory of another process" in (await command("messages", "list", "--journal", "memory://")).output
+    assert "in-memory" in (await command("messages", "list", "--journal", "memory://")).output
     (tmp_path / "boxes.db").write_text("something else, and long enough to be taken for a file of SQLite" * 20)
     strange = await messages(tmp_path, "list")
     assert strange.exit_code == 1
@@ -398,4 +398,4 @@ async def test_forms_of_events_are_shown_and_forgotten(tmp_path: Path) -> None:
     assert (await command("journal", "forget", url, "Basket", "bought")).output == "1 forgotten\n"
     again = await command("journal", "forget", url, "Basket")
     assert again.exit_code == 1
-    assert "no such events are known" in again.output
+    assert "journal forms" in again.output

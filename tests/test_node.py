@@ -103,9 +103,7 @@ async def test_a_start_at_an_address_that_is_taken_closes_everything_again(tmp_p
         tasks = asyncio.all_tasks()
         port = taken.sockets[0].getsockname()[1]
         system = ActorSystem(journal, listen=f"127.0.0.1:{port}")
-        with pytest.raises(
-            ConfigurationError, match=f"{port} cannot be listened on for other nodes: Address already in use"
-        ):
+        with pytest.raises(ConfigurationError, match=f"{port}.*other nodes.*Address already in use"):
             await system.start()
         assert asyncio.all_tasks() - tasks == set()
     with pytest.raises(JournalUnavailable, match="not open"):

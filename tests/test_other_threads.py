@@ -115,6 +115,6 @@ async def test_a_thread_hands_its_calls_over_to_the_systems_loop_and_reads_views
 
 
 async def test_a_system_that_runs_is_not_started_again(system: ActorSystem) -> None:
-    with pytest.raises(ConfigurationError, match="started already"):
+    with pytest.raises(ConfigurationError, match="already been started"):
         await system.start()
     assert await system.get(Account, "a").balance() == 1

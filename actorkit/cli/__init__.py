@@ -1,5 +1,5 @@
-"""The command ``actorkit``: looks at a running cluster and operates it, and looks after its journal.
+"""The `actorkit` command, which runs nodes and inspects and operates a cluster. Start reading at `main.py`.
 
-All that it needs to know is the journal's URL: who can read the journal operates its nodes. Each command ends with 0,
-or says in one line why not and ends with 1; with 2 where it was called wrongly.
+Commands find the cluster through its journal URL, so access to the journal grants operator rights. They exit with
+status 0 on success, 1 on failure, and 2 on a usage error.
 """

@@ -67,17 +67,26 @@ class _Node:
                 async for chunk in response.content.iter_any():
                     body += chunk
                     if len(body) > _ANSWER_MAX_BYTES:
-                        raise click.ClickException(f"{self.url}{path} answers with more than 32 MiB.")
+                        raise click.ClickException(
+                            f"The response from {self.url}{path} exceeds 32 MiB. Check that this is a node's HTTP "
+                            "address."
+                        )
             if response.status == 200:
                 return msgspec.json.decode(body, type=expected), bytes(body)
             detail = msgspec.json.decode(body, type=_Problem).detail
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise click.ClickException(f"{self.url} cannot be reached: {str(error) or 'it timed out'}") from error
+            raise click.ClickException(
+                f"Cannot reach {self.url}: {str(error) or 'the request timed out'}. Check that the node is running."
+            ) from error
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise click.ClickException(f"{self.url} does not answer like a node. Is it the HTTP address?") from error
+            raise click.ClickException(
+                f"{self.url} does not respond like an actorkit node. Check that this is a node's HTTP address."
+            ) from error
         if (response.status, method) == (404, "POST"):
-            detail = "start the node with --operator-tokens, or drain it by its name with --journal"
-        raise click.ClickException(f"{self.url}{path} answers {response.status}: {' '.join(detail.split())}")
+            detail = "Start the node with --operator-tokens, or drain it by its name with --journal."
+        raise click.ClickException(
+            f"{self.url}{path} responded with status {response.status}: {' '.join(detail.split())}"
+        )
 
     async def is_alive(self) -> bool:
         try:
@@ -110,7 +119,7 @@ async def _shards(node: _Node, *, as_json: bool, every: bool) -> None:
     else:
         table = table_of("owner", "shards")
         for owner, count in sorted(Counter(shard.owner for shard in answer.shards).items()):
-            table.add_row(owner or "(nobody)", str(count))
+            table.add_row(owner or "(no owner)", str(count))
     print_table(table)
 
 
@@ -123,7 +132,10 @@ async def _drain(node: _Node, *, wait: bool, within_s: int) -> None:
             click.echo(f"{node.url} has stopped")
             return
         if time.monotonic() > until_s:
-            raise click.ClickException(f"{node.url} has not stopped within {within_s} s, and goes on leaving")
+            raise click.ClickException(
+                f"{node.url} has not stopped within {within_s} s. It is still leaving. To wait longer, raise "
+                "--timeout-s."
+            )
         await asyncio.sleep(_POLL_S)
 
 
@@ -134,10 +146,12 @@ def _authorization(file: Path | None) -> dict[str, str]:
         with file.open(encoding="utf-8-sig") as opened:
             lines = [line.strip() for line in opened.read(_TOKEN_FILE_MAX_BYTES).splitlines()]
     except (OSError, ValueError) as error:
-        raise click.BadParameter(f"{file} cannot be read: {error}", param_hint="--token-file") from error
+        raise click.BadParameter(f"Cannot read {file}: {error}", param_hint="--token-file") from error
     token = next((line for line in lines if line and not line.startswith("#")), "")
     if not token or not token.isprintable():
-        raise click.BadParameter(f"{file} has no token", param_hint="--token-file")
+        raise click.BadParameter(
+            f"{file} contains no token. Put the token on a line of its own.", param_hint="--token-file"
+        )
     return {"Authorization": f"Bearer {token}"}
 
 

@@ -15,7 +15,7 @@ __all__ = ["demo"]
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def demo(arguments: tuple[str, ...]) -> None:
-    """Runs the example service on three nodes."""
+    """Run the example service on three nodes."""
     script = Path(sys.argv[0])
     launcher = [str(script.absolute())] if script.name == "actorkit" else [sys.executable, "-m", "_actorkit_main"]
     command_line = import_demo("command_line")

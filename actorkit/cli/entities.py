@@ -37,9 +37,9 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 @click.option("--json", "as_json", is_flag=True, help="Print each id as a JSON string, which is exact for any id.")
 @journal_option
 def entities(type: str, as_json: bool, journal: str) -> None:
-    """Prints the ids of all entities of a TYPE, one a line.
+    """List the ids of all entities of a TYPE.
 
-    A TYPE is the name of a class, or what its class line says. `actorkit journal stats` has all of them.
+    TYPE is the entity's type name, as `actorkit journal stats` shows it. The ids are printed one per line.
     """
 
     async def show(store: Store) -> None:
@@ -48,14 +48,18 @@ def entities(type: str, as_json: bool, journal: str) -> None:
             click.echo("\n".join(shown(stream.partition("/")[2]) for stream in streams))
             last = streams[-1]
         if not last:
-            raise click.ClickException(f"there is no entity of the type {type!r}: `actorkit journal stats` shows which")
+            raise click.ClickException(
+                f"The journal has no entity of type {type!r}. Run `actorkit journal stats` to list the types."
+            )
 
     with_journal(journal, show)
 
 
 @click.command()
 @click.argument("entity")
-@click.option("--at", metavar="VERSION|TIME", help="Only the last event until then, and the state after it.")
+@click.option(
+    "--at", metavar="VERSION|TIME", help="Show only the last event up to this version or time, and the state after it."
+)
 @click.option(
     "--changes/--states",
     "only_changes",
@@ -65,13 +69,13 @@ def entities(type: str, as_json: bool, journal: str) -> None:
 @as_json
 @journal_option
 def history(entity: str, at: str | None, only_changes: bool | None, as_json: bool, journal: str) -> None:
-    """Shows what has happened to an ENTITY, such as pool/gpu-a100.
+    """Show the events of an ENTITY, such as pool/gpu-a100.
 
-    It prints each event with its time, its command and what it changed, and then the last state. Nodes may run
-    meanwhile. A TIME is as in 2026-01-31T12:00, in UTC unless it has an offset.
+    Prints each event with its time, its command and what it changed, and then the latest state. It is safe to run while
+    nodes are running. A TIME looks like 2026-01-31T12:00, and is in UTC unless it has an offset.
 
-    The state needs the entity's class, whose module is imported from here or from where Python finds it. Runs of
-    workflows are shown without a state.
+    To show states, the command imports the entity's class from the current directory or the Python path. Workflow runs
+    are shown without states.
     """
     if only_changes is None:
         only_changes = not as_json and at is None
@@ -79,14 +83,17 @@ def history(entity: str, at: str | None, only_changes: bool | None, as_json: boo
     async def show(store: Store) -> None:
         if not await store.read_stream(entity, after=0, limit=1):
             raise click.ClickException(
-                f"there is no event of {entity}: `actorkit journal stats` shows which types there are"
+                f"The journal has no events of {entity}. Give the entity as TYPE/ID; `actorkit journal stats` lists "
+                "the types."
             )
         type, forms = PersistenceId.parse(entity).type, await store.read_forms()
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
         after = 0 if at is None else await _version_at(store, entity, at) - 1
         if at is not None and (after < 0 or not await store.read_stream(entity, after=after, limit=1)):
-            raise click.ClickException(f"there is no event of {entity} at {at}")
+            raise click.ClickException(
+                f"{entity} has no event at {at}. Run the command without --at to see its versions and times."
+            )
         state = None
         if only_changes and entity_type is not None:
             past, _ = await read_past(store, entity_type, entity, page_events=_EVENTS_AT_ONCE, version=after)
@@ -107,20 +114,20 @@ def history(entity: str, at: str | None, only_changes: bool | None, as_json: boo
 
 def _class_of(type: str, forms: Any) -> EntityType | None:
     """The class of an entity type, if it can be imported; else says on stderr why not."""
-    why = "its class is in a program that is run itself: move it to a module of its own"
+    why = "the entity class is defined in a script. Move the class to an importable module"
     for module in modules_of(type, forms):
         try:
             members = vars(import_user_module(module)).values()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
-            why = f"its class is in {module}, which cannot be imported from here: {error!r}"
+            why = f"the entity class is in {module}, which cannot be imported from here: {error!r}"
             continue
         # The module's own class comes first, since other imported modules may use the same type name.
         found = (each.entity_type for each in members if isclass(each) and issubclass(each, PersistentActor))
         own = (each for each in found if each is not None and (each.name, each.cls.__module__) == (type, module))
         if (declared := next(own, None) or declared_types(()).get(type)) is not None:
             return declared
-        why = f"{module} has no such class any more"
-    click.echo(printable(f"without the state after each event, since {why}"), err=True)
+        why = f"{module} no longer defines the entity class"
+    click.echo(printable(f"Showing the events without states, because {why}."), err=True)
     return None
 
 
@@ -131,7 +138,9 @@ async def _version_at(store: Store, entity: str, at: str) -> int:
     try:
         time = datetime.fromisoformat(at)
     except ValueError:
-        raise click.UsageError(f"--at is a version, as in 12, or a time, as in 2026-01-31T12:00, not {at!r}") from None
+        raise click.UsageError(
+            f"--at must be a version, such as 12, or a time, such as 2026-01-31T12:00, not {at!r}."
+        ) from None
     time_us = ((time if time.tzinfo else time.replace(tzinfo=UTC)) - _EPOCH) // timedelta(microseconds=1)
     low, high = 0, 1
     # Times never decrease, so it is found by halving.

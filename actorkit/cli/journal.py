@@ -1,4 +1,4 @@
-"""``actorkit journal``: what a journal has, its backups, and what mends it."""
+"""`actorkit journal`: creates, inspects, backs up and repairs a journal."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from actorkit.cli.opened import (
     with_journal,
     with_store,
 )
+from actorkit.cli.options import JournalCommand
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
@@ -48,11 +49,19 @@ def _only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
     """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
 
     @click.argument("url", metavar="[JOURNAL]", required=False)
-    @click.option("--journal", envvar="ACTORKIT_JOURNAL", show_envvar=True, help="In place of JOURNAL.")
+    @click.option(
+        "--journal",
+        metavar="URL",
+        envvar="ACTORKIT_JOURNAL",
+        show_envvar=True,
+        help="The journal's URL, instead of the JOURNAL argument.",
+    )
     @wraps(command)
     def with_url(url: str | None, journal: str | None, **options: object) -> None:
         if not url and not journal:
-            raise click.UsageError("name the JOURNAL by its URL, such as sqlite:///capacity.db")
+            raise click.UsageError(
+                "Give the journal's URL, such as sqlite:///capacity.db, as JOURNAL or with --journal."
+            )
         command(url or journal, **options)
 
     return with_url
@@ -60,24 +69,26 @@ def _only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group()
 def journal() -> None:
-    """Looks at what a journal has, and mends it.
+    """Inspect, back up and maintain a journal.
 
-    JOURNAL is its URL, such as sqlite:///capacity.db.
+    JOURNAL is the journal's URL, such as sqlite:///capacity.db.
     """
 
 
-@journal.command()
+@journal.command(cls=JournalCommand)
 @_journal_url
-@click.option("--shards", type=int, help="How many shards a new journal gets, for good; else 256.")
+@click.option(
+    "--shards", type=int, help="The number of shards of a new journal; 256 by default. It cannot be changed later."
+)
 def init(url: str, shards: int | None) -> None:
-    """Makes the journal, unless it is there.
+    """Create the journal if it does not exist.
 
-    Nodes do that by themselves where they may: this is for where they may not.
+    Nodes create the journal themselves if they have the privileges. Use this command when they do not.
     """
 
     async def work(store: KeptStore) -> None:
         await store.open(shards)
-        click.echo(f"it has {store.shards} shards")
+        click.echo(f"The journal has {store.shards} shards.")
 
     with_store(url, work)
 
@@ -103,10 +114,10 @@ def upgrade(url: str) -> None:
 @journal.command()
 @_only_journal_url
 def check(url: str) -> None:
-    """Tells if this program can use the journal.
+    """Check that this version can use the journal.
 
-    It exits with status 1 if the journal is missing or has another version, if the role lacks a right,
-    or if the journal requires a standby and has none.
+    Exits with status 1 if the journal is missing or has another version, if the role lacks a privilege, or if the
+    journal requires a standby and has none.
     """
     store = store_of(url)
     if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:
@@ -117,7 +128,7 @@ def check(url: str) -> None:
 
 def _check(url: str) -> None:
     async def say(store: Store) -> None:
-        click.echo("it fits")
+        click.echo("The journal is ready to use.")
         await check_standby(store)
 
     with_journal(url, say)
@@ -126,12 +137,16 @@ def _check(url: str) -> None:
 @journal.command("copy")
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
-@click.option("--in-use", is_flag=True, help="Copy the most of it while nodes run, and the rest by another run.")
+@click.option(
+    "--in-use",
+    is_flag=True,
+    help="Copy while nodes run. Then stop them, and run the command again to copy the rest.",
+)
 def copy_to(source: str, target: str, in_use: bool) -> None:
-    """Copies a journal, as from SQLite to PostgreSQL.
+    """Copy a journal, such as SQLite to PostgreSQL.
 
-    Whatever ends this command, the same command goes on. In the end it compares the copy with the journal, which stays
-    as it is. Snapshots are not copied: they are made anew.
+    FROM and TO are journal URLs. If the copy is interrupted, run the same command again to resume. At the end the copy
+    is compared with the source, which is never changed. Snapshots are not copied; nodes create new ones.
     """
 
     with progress_shown() as progress:
@@ -143,9 +158,10 @@ def copy_to(source: str, target: str, in_use: bool) -> None:
             finally:
                 await into.close()
             click.echo(
-                "the copy has all that the journal has"
+                "The copy is complete."
                 if finished
-                else "the most of it is copied: stop its nodes, and run this again for the rest"
+                else "The copy is not complete yet. Stop the source's nodes, and run this command again to "
+                "copy the rest."
             )
 
         with_journal(source, work)
@@ -155,9 +171,9 @@ def copy_to(source: str, target: str, in_use: bool) -> None:
 @_only_journal_url
 @as_json
 def stats(url: str, as_json: bool) -> None:
-    """Shows how much there is of each entity type.
+    """Count the entities and events of each type.
 
-    It reads the whole journal. Nodes may run meanwhile.
+    Reads the whole journal. It is safe to run while nodes are running.
     """
     found = _surveyed(url)
     if as_json:
@@ -173,14 +189,19 @@ def stats(url: str, as_json: bool) -> None:
 @journal.command()
 @_only_journal_url
 def verify(url: str) -> None:
-    """Reads the whole journal, and says what in it cannot be.
+    """Check the journal for corruption.
 
-    It ends with 1 if events are missing, doubled, out of order or unreadable. Nodes may run meanwhile.
+    Reads the whole journal, and exits with status 1 if events are missing, duplicated, out of order or unreadable. It
+    is safe to run while nodes are running.
     """
     found = _surveyed(url)
     if found.faults:
-        raise click.ClickException("\n".join([f"{len(found.faults)} faults:", *found.faults]))
-    click.echo(f"{found.records:,} records: all there, in order, and readable")
+        raise click.ClickException(
+            "\n".join(
+                [f"The journal is corrupt. Restore it from a backup. Faults found: {len(found.faults)}", *found.faults]
+            )
+        )
+    click.echo(f"Checked {found.records:,} records. All are present, in order and readable.")
 
 
 def _surveyed(url: str) -> Survey:
@@ -194,29 +215,29 @@ def _surveyed(url: str) -> Survey:
     return results[0]
 
 
-@journal.command()
+@journal.command(cls=JournalCommand)
 @_journal_url
 @click.argument("file", type=click.Path(path_type=Path))
 def backup(url: str, file: Path) -> None:
-    """Writes all that a journal in SQLite has to a FILE.
+    """Back up a SQLite journal to FILE.
 
-    It is as of one moment, and nodes may run meanwhile.
+    The backup is a consistent snapshot. It is safe to take while nodes are running.
     """
     with progress_shown() as progress:
         _with_file(url, "pg_dump --schema=actorkit", lambda journal: back_up(journal, file, progress))
-    click.echo(f"{file} has all that was answered before")
+    click.echo(f"Wrote the backup to {file}. It contains every command that was acknowledged before the backup began.")
 
 
-@journal.command()
+@journal.command(cls=JournalCommand)
 @_journal_url
 @click.argument("file", type=click.Path(path_type=Path))
 def restore(url: str, file: Path) -> None:
-    """Puts a backup in the place of a journal in SQLite.
+    """Replace a SQLite journal with the backup in FILE.
 
-    No node may use it. What the journal had is kept beside it, under another name.
+    Stop all nodes first. The replaced journal is kept in the same directory under another name.
     """
     former = _with_file(url, "psql", lambda journal: put_back(journal, file))
-    click.echo(f"restored; what was there is now {former}" if former else "restored")
+    click.echo(f"Restored the journal. The previous file is kept as {former}." if former else "Restored the journal.")
 
 
 def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
@@ -234,9 +255,9 @@ def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
 @journal.command()
 @_only_journal_url
 def token(url: str) -> None:
-    """Prints the token by which nodes know who operates them.
+    """Print the token for the operations port.
 
-    It is for their operations ports: Authorization: Bearer TOKEN.
+    Send it in the header "Authorization: Bearer TOKEN".
     """
 
     async def say(store: Store) -> None:
@@ -245,14 +266,14 @@ def token(url: str) -> None:
     with_journal(url, say)
 
 
-@journal.command("drop-snapshots")
+@journal.command("drop-snapshots", cls=JournalCommand)
 @_journal_url
 @click.argument("type", default="")
 def drop_snapshots(url: str, type: str) -> None:
-    """Deletes the snapshots of an entity TYPE, or of all.
+    """Delete the snapshots of one entity TYPE, or of all.
 
-    Nothing is lost: entities are made from all of their events when they are next needed, which takes longer once.
-    Nodes may run meanwhile.
+    No data is lost: each entity replays all its events when it is next activated. It is safe to run while nodes are
+    running.
     """
 
     async def work(store: Store) -> None:
@@ -267,10 +288,10 @@ def drop_snapshots(url: str, type: str) -> None:
 @journal.command()
 @_only_journal_url
 def forms(url: str) -> None:
-    """Shows what the stored events are like.
+    """List the recorded event schemas.
 
-    The classes of a program are held against this when it starts. A name with a dot before it, and version 0, is that
-    of a method: what it takes and gives.
+    When a program starts, its classes are checked against these schemas. A name that starts with a dot and has version
+    0 is the signature of a method.
     """
 
     async def read(store: Store) -> None:
@@ -283,23 +304,26 @@ def forms(url: str) -> None:
     with_journal(url, read)
 
 
-@journal.command()
+@journal.command(cls=JournalCommand)
 @_journal_url
 @click.argument("type")
 @click.argument("event", required=False)
 def forget(url: str, type: str, event: str | None) -> None:
-    """Forgets the form of the events of a TYPE.
+    """Forget the recorded event schemas of a TYPE.
 
-    With EVENT, only of those of that name; that of a method has a dot before it.
+    With EVENT, forget only the schemas with that name. The name of a method starts with a dot.
 
-    Programs then start without classes that fit them. The events stay, and entities that have some are unavailable. A
-    node that still stores such events goes on without saying so until it is started again.
+    Programs can then start without compatible classes. The events remain, and entities that have such events become
+    unavailable. A running node that still stores such events does not record their schema again until it restarts.
     """
 
     async def work(store: Store) -> None:
         known = {form.event for form in (await store.read_forms()).forms if form.type == type} - {MODULE}
         if not known or not (count := await store.forget_forms(type, event)):
-            raise click.ClickException(f"no such events are known: `actorkit journal forms {redact(url)}` lists them")
+            raise click.ClickException(
+                f"The journal has no such event schema for {type!r}. Run `actorkit journal forms {redact(url)}` to "
+                "list the schemas."
+            )
         click.echo(f"{count} forgotten")
 
     with_journal(url, work)

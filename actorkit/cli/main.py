@@ -45,9 +45,9 @@ class _Commands(click.Group):
 @click.group(cls=_Commands)
 @click.version_option(__version__, prog_name="actorkit", message="%(prog)s %(version)s")
 def main() -> None:
-    """Runs nodes, and inspects and operates a cluster.
+    """Run actorkit nodes, and inspect and operate a cluster.
 
-    It finds the nodes by their journal: --journal, or ACTORKIT_JOURNAL.
+    Commands find the cluster through its journal. Give the journal's URL with --journal or ACTORKIT_JOURNAL.
     """
 
 

@@ -1,4 +1,4 @@
-"""``actorkit messages``: what receivers have refused."""
+"""`actorkit messages`: messages and reminders that their receivers rejected."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ __all__ = ["messages"]
 _PAGE = 1_000
 _CELL_MAX_CHARS = 2_000
 _ids = click.argument("ids", type=int, nargs=-1)
-_every = click.option("--all", "every", is_flag=True, help="All that there are.")
+_every = click.option("--all", "every", is_flag=True, help="Select all rejected messages.")
 
 
 @click.group()
 def messages() -> None:
-    """Messages and reminders that their receivers have refused.
+    """Manage rejected messages and reminders.
 
-    Nodes may run meanwhile: they deliver what is tried again within ten seconds.
+    These commands are safe to run while nodes are running. Nodes deliver a retried message within ten seconds.
     """
 
 
 @messages.command("list")
 @journal_option
 def list_messages(journal: str) -> None:
-    """Shows them, oldest first."""
+    """List the rejected messages, oldest first."""
 
     async def read(store: Store) -> None:
-        table = table_of("id", "when", "from", "to", "call", "refused")
+        table = table_of("id", "time", "from", "to", "call", "rejection")
         for refused in await _refused(store):
             table.add_row(*_described(refused))
         print_table(table)
@@ -48,11 +48,11 @@ def list_messages(journal: str) -> None:
 @_ids
 @_every
 def retry(journal: str, ids: tuple[int, ...], every: bool) -> None:
-    """Delivers the messages with these IDS again.
+    """Deliver the messages with these IDS again.
 
-    They go before newer ones to the same receiver.
+    They are delivered before newer messages to the same receiver.
     """
-    _for_each(journal, ids, every, lambda store, number: store.retry_refused(number), "to be delivered again")
+    _for_each(journal, ids, every, lambda store, number: store.retry_refused(number), "queued for redelivery")
 
 
 @messages.command()
@@ -60,7 +60,7 @@ def retry(journal: str, ids: tuple[int, ...], every: bool) -> None:
 @_ids
 @_every
 def drop(journal: str, ids: tuple[int, ...], every: bool) -> None:
-    """Deletes the messages with these IDS."""
+    """Delete the messages with these IDS."""
     _for_each(journal, ids, every, lambda store, number: store.drop_refused(number), "dropped")
 
 
@@ -68,14 +68,17 @@ def _for_each(
     journal: str, ids: tuple[int, ...], every: bool, act: Callable[[Store, int], Awaitable[bool]], done: str
 ) -> None:
     if bool(ids) == every:
-        raise click.UsageError("give the ids of the messages, as `actorkit messages list` shows them, or --all")
+        raise click.UsageError("Give either message ids or --all. `actorkit messages list` shows the ids.")
 
     async def work(store: Store) -> None:
         wanted = [refused.id for refused in await _refused(store)] if every else list(ids)
         unknown = [id for id in wanted if not await act(store, id)]
         click.echo(f"{len(wanted) - len(unknown)} {done}")
         if unknown:
-            raise click.ClickException(f"there is no refused message {', '.join(map(str, unknown))}")
+            raise click.ClickException(
+                f"There is no rejected message with id {', '.join(map(str, unknown))}. `actorkit messages list` shows "
+                "the ids."
+            )
 
     with_journal(journal, work)
 

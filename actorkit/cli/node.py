@@ -43,13 +43,19 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
 @journal_option
 @_option("--name", help="A name that no other running node has. The default is the host name with a random suffix.")
 @_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
-@_option("--listen", "--remoting", metavar="HOST:PORT", help="Where other nodes connect; a free port by default.")
+@_option(
+    "--listen",
+    "--remoting",
+    metavar="HOST:PORT",
+    help="The address on which to listen for other nodes; a free port by default.",
+)
 @_option("--advertise", metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen.")
 @_option(
     "--operations",
     metavar="HOST:PORT",
     default="127.0.0.1:9180",
-    help="The port for health checks, metrics and `actorkit drain`. If it is taken, a free one is used; '' is none.",
+    help="The address for health checks, metrics and `actorkit drain`. If the port is taken, a free one is used. "
+    "An empty value turns it off.",
 )
 @_option(
     "--leave-delay-s",
@@ -57,15 +63,20 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     default=0.0,
     help="Seconds for which a stopping node reports that it is not ready before it hands over its shards.",
 )
-@_option("--log-level", type=click.Choice(_LEVELS, case_sensitive=False), default="info", help="The lowest level.")
+@_option(
+    "--log-level",
+    type=click.Choice(_LEVELS, case_sensitive=False),
+    default="info",
+    help="The lowest level that is logged.",
+)
 def node(modules: tuple[str, ...], leave_delay_s: float, log_level: str, **options: Any) -> None:
-    """Runs a node for your entities and workflows.
+    """Run a node for your entities and workflows.
 
-    Each MODULE, such as shop.domain, is imported from the current directory or from where Python finds it. At SIGTERM
-    or Ctrl-C the node hands over its shards and exits with status 0. A second signal ends it at once.
+    Each MODULE, such as shop.domain, is imported from the current directory or the Python path. On SIGTERM or Ctrl-C
+    the node hands off its shards and exits with status 0. A second signal stops it at once.
     """
     if math.isnan(leave_delay_s):
-        raise click.BadParameter("expected a number of seconds", param_hint="--leave-delay-s")
+        raise click.BadParameter("Give a number of seconds.", param_hint="--leave-delay-s")
     # Before the imports, so that a module may configure structlog in its own way.
     logs.configure(json=not os.isatty(2), level=log_level)
     for module in modules:
@@ -95,8 +106,8 @@ def _import(module: str) -> None:
     except Exception as error:
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             raise click.ClickException(
-                f"there is no module {error.name} in {Path.cwd()} or in the packages of {sys.executable}. "
-                "Run the command in your project's directory, or install the project."
+                f"There is no module {error.name} in {Path.cwd()} or in the packages of {sys.executable}. Run the "
+                "command in your project's directory, or install the project."
             ) from error
         raise click.ClickException(f"{module} cannot be imported:\n{_users_traceback(error)}") from error
 
@@ -114,12 +125,12 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
     types = {name: each for name, each in declared_types(()).items() if each is None or each.cls is not RunHistory}
     if not types:
         raise click.ClickException(
-            f"no entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "
+            f"No entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "
             "importing a package does not import the modules in it."
         )
     if ambiguous := sorted(name for name, declared in types.items() if declared is None):
         raise click.ClickException(
-            f"several entity classes or workflows have the name {', '.join(ambiguous)}. Give each its own name=, and "
+            f"Several entity classes or workflows have the name {', '.join(ambiguous)}. Give each its own name=, and "
             "import each file under one module name only."
         )
     return sorted(types)

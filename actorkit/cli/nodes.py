@@ -24,14 +24,14 @@ __all__ = ["drain", "members", "shards", "top"]
 
 _ANSWER_S = 10.0
 _POLL_S = 0.2
-_START_IT = "start it with operations= (--operations, ACTORKIT_OPERATIONS)"
+_START_IT = "Start it with --operations, ACTORKIT_OPERATIONS or operations="
 
 
 @click.command()
 @journal_option
 @as_json
 def members(journal: str, as_json: bool) -> None:
-    """Shows which nodes there are."""
+    """List the nodes of the cluster."""
 
     async def show(store: Store) -> None:
         found = members_of(await living_members(store))
@@ -51,10 +51,13 @@ def members(journal: str, as_json: bool) -> None:
 @journal_option
 @as_json
 @click.option(
-    "--all", "every", is_flag=True, help="Show each shard, with epoch and head, rather than how many each node has."
+    "--all",
+    "every",
+    is_flag=True,
+    help="List each shard with its epoch and head, instead of the number of shards per node.",
 )
 def shards(journal: str, as_json: bool, every: bool) -> None:
-    """Shows who owns the shards."""
+    """Show which nodes own the shards."""
 
     async def show(store: Store) -> None:
         found = await shards_of(store)
@@ -68,7 +71,7 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
         else:
             table = table_of("owner", "shards")
             for owner, count in sorted(Counter(shard.owner for shard in found.shards).items()):
-                table.add_row(owner or "(nobody)", str(count))
+                table.add_row(owner or "(no owner)", str(count))
         print_table(table)
 
     with_journal(journal, show)
@@ -77,28 +80,41 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
 @click.command()
 @click.argument("node")
 @journal_option
-@click.option("--wait/--no-wait", default=True, show_default=True, help="Return only when the node has left.")
-@click.option("--within-s", type=click.IntRange(1, 86_400), default=60, show_default=True, help="How long to wait.")
+@click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the node has left.")
+@click.option(
+    "--timeout-s",
+    "--within-s",
+    "within_s",
+    type=click.IntRange(1, 86_400),
+    default=60,
+    show_default=True,
+    help="Seconds to wait for the node to leave.",
+)
 def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
-    """Hands the shards of a NODE over and ends it.
+    """Hand off the shards of a NODE and stop it.
 
-    NODE is its name, as `actorkit members` shows it. The same happens at SIGTERM.
+    NODE is the node's name, as `actorkit members` shows it. Sending SIGTERM to the node has the same effect.
     """
 
     async def tell(store: Store) -> None:
         found = {member.name: member for member in members_of(await living_members(store)).members}
         if node not in found:
-            others = f"there are {', '.join(sorted(found))}" if found else "none is running"
-            raise click.ClickException(f"there is no node {node!r}: {others}")
+            others = f"The running nodes are {', '.join(sorted(found))}." if found else "No node is running."
+            raise click.ClickException(f"There is no node named {node!r}. {others}")
         if not found[node].operations:
-            raise click.ClickException(f"{node} has no operations port: {_START_IT}; or send it SIGTERM")
+            raise click.ClickException(f"Node {node} has no operations port. {_START_IT}, or send it SIGTERM.")
         async with _session(store) as session:
             try:
                 async with session.post(f"http://{found[node].operations}/cluster/drain") as response:
                     if response.status != 200:
-                        raise click.ClickException(f"{node} answers {response.status}: {await response.text()}")
+                        raise click.ClickException(
+                            f"Node {node} responded with status {response.status}: {await response.text()}"
+                        )
             except (aiohttp.ClientError, TimeoutError) as error:
-                raise click.ClickException(f"{node} does not answer at {found[node].operations}: {error}") from error
+                raise click.ClickException(
+                    f"Cannot reach node {node} at {found[node].operations}: {error}. Check the address, or send the "
+                    "node SIGTERM."
+                ) from error
         click.echo(f"{node} is leaving")
         until_s = time.monotonic() + within_s
         while wait:
@@ -106,7 +122,10 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
                 click.echo(f"{node} has left")
                 return
             if time.monotonic() > until_s:
-                raise click.ClickException(f"{node} has not left within {within_s} s, and goes on leaving")
+                raise click.ClickException(
+                    f"Node {node} has not left within {within_s} s. It is still leaving. To wait longer, raise "
+                    "--timeout-s."
+                )
             await asyncio.sleep(_POLL_S)
 
     with_journal(journal, tell)
@@ -114,12 +133,14 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
 
 @click.command()
 @journal_option
-@click.option("--once", is_flag=True, help="Show it once, rather than until Ctrl-C.")
-@click.option("--every-s", type=click.FloatRange(0.5), default=2.0, show_default=True, help="How often to look.")
+@click.option("--once", is_flag=True, help="Print the table once, instead of refreshing it until Ctrl-C.")
+@click.option(
+    "--every-s", type=click.FloatRange(0.5), default=2.0, show_default=True, help="Seconds between refreshes."
+)
 def top(journal: str, once: bool, every_s: float) -> None:
-    """Shows what the nodes are doing.
+    """Show the live activity of each node.
 
-    That is how many entities they have in memory, commands and queries a second, and what waits.
+    The table shows active entities, commands and queries per second, queued appends, workflow runs and memory use.
     """
 
     async def watch(store: Store) -> None:
@@ -172,13 +193,13 @@ async def _metrics(session: aiohttp.ClientSession, member: MemberView) -> dict[s
 
 def _table(before: _Look, now: _Look, between_s: float) -> Table:
     table = table_of(
-        "name", "status", "entities", "commands/s", "queries/s", "refused/s", "appends waiting", "runs", "MB"
+        "name", "status", "entities", "commands/s", "queries/s", "rejected/s", "appends waiting", "runs", "MB"
     )
     for incarnation, (member, read) in now.items():
         earlier = before.get(incarnation, (member, {}))[1]
         if not read:
             table.add_row(
-                member.name, member.status, f"(no operations port: {_START_IT})" if not member.operations else ""
+                member.name, member.status, f"(No operations port. {_START_IT})" if not member.operations else ""
             )
             continue
 

@@ -39,12 +39,13 @@ _ESTIMATED_BY_S = 600.0
 
 journal_option = click.option(
     "--journal",
+    metavar="URL",
     envvar="ACTORKIT_JOURNAL",
     show_envvar=True,
     required=True,
     help="The journal's URL, such as sqlite:///capacity.db.",
 )
-as_json = click.option("--json", "as_json", is_flag=True, help="For programs: JSON instead of a table.")
+as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 
 
 class _TextTable(Table):
@@ -109,7 +110,10 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
 def store_of(url: str) -> KeptStore:
     store: Store = journal_from_url(url)
     if not isinstance(store, KeptStore):
-        raise click.ClickException(f"{redact(url)} is in the memory of another process: there is nothing to look at")
+        raise click.ClickException(
+            f"{redact(url)} is an in-memory journal, which no other process can open. Give a sqlite:// or "
+            "postgresql:// URL."
+        )
     return store
 
 

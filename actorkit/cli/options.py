@@ -1,14 +1,14 @@
-"""Option types that several commands share."""
+"""Option types and command classes that several commands share."""
 
 from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-__all__ = ["Duration"]
+__all__ = ["Duration", "JournalCommand"]
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
@@ -36,3 +36,22 @@ class Duration(_ParamType):
         if seconds > _DURATION_MAX.total_seconds():
             self.fail(f"{value!r:.40} is too long. Give at most {_DURATION_MAX.days}d.", param, ctx)
         return timedelta(seconds=seconds)
+
+
+class JournalCommand(click.Command):
+    """A command whose first argument is a journal URL. It also accepts the URL as `--journal`, as all others do."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        help = "The journal's URL, instead of the JOURNAL argument."
+        self.params.append(click.Option(["--journal"], metavar="URL", expose_value=False, help=help))
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        end = args.index("--") if "--" in args else len(args)
+        url = None
+        for index, arg in enumerate(args[:end]):
+            if arg.startswith("--journal="):
+                url = arg.removeprefix("--journal=")
+            elif arg == "--journal" and index + 1 < end:
+                url = args[index + 1]
+        return super().parse_args(ctx, args if url is None else [url, *args])

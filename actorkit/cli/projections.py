@@ -1,4 +1,4 @@
-"""``actorkit projection`` and ``actorkit dead-letters``: what follows from events, and what it cannot take."""
+"""`actorkit projection` and `actorkit dead-letters`: run and manage projections and their failed events."""
 
 from __future__ import annotations
 
@@ -22,13 +22,14 @@ __all__ = ["letters", "projection"]
 
 _database = click.option(
     "--database",
+    metavar="URL",
     envvar="ACTORKIT_DATABASE",
     show_envvar=True,
     required=True,
-    help="Where the tables are, such as sqlite:///reports.db.",
+    help="The URL of the database that holds the projection tables, such as sqlite:///reports.db.",
 )
 _name = click.argument("name")
-_version = click.option("--version", type=int, help="Else the newest.")
+_version = click.option("--version", type=int, help="The projection's version; the newest by default.")
 
 
 def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, creates: bool = False) -> None:
@@ -40,14 +41,16 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         from actorkit.projection.engine import engine_of
         from actorkit.projection.migrations import migrate
     except ModuleNotFoundError as error:
-        raise click.ClickException(f"tables need {error.name}: pip install 'actorkit[tables]'") from error
+        raise click.ClickException(
+            f"Projections need the package {error.name}. Install it with: pip install 'actorkit[tables]'"
+        ) from error
 
     async def run() -> None:
         engine = engine_of(url)
         try:
             if not creates:
                 if not await kept.has_projections(engine):
-                    raise click.ClickException(f"{engine.url!r} has no projections")
+                    raise click.ClickException(f"The database {engine.url!r} has no projections. Check --database.")
                 await migrate(engine)
             await work(engine, kept)
         finally:
@@ -77,7 +80,7 @@ def _with_both(database: str, journal: str, work: Callable[[Any, Any, Store], Aw
 
 @click.group()
 def projection() -> None:
-    """Tables that follow from events, and others that are told."""
+    """Run and manage projections."""
 
 
 def _declared(name: str) -> Any:
@@ -86,9 +89,7 @@ def _declared(name: str) -> Any:
     try:
         found = getattr(import_user_module(module), attribute)
     except (ImportError, ValueError, AttributeError) as error:
-        raise click.UsageError(
-            f"{name} is not there ({error}): expected MODULE:NAME, such as pools:Occupancy"
-        ) from error
+        raise click.UsageError(f"Cannot import {name} ({error}). Give MODULE:NAME, such as pools:Occupancy.") from error
     from actorkit.projection import AtLeastOnce, Projection
 
     return found() if {Projection, AtLeastOnce} & set(getattr(found, "__mro__", ())) else found
@@ -99,10 +100,10 @@ def _declared(name: str) -> Any:
 @_database
 @journal_option
 def run_projections(names: tuple[str, ...], database: str, journal: str) -> None:
-    """Keeps projections up to date, apart from the nodes.
+    """Run projections in a process of their own.
 
     Runs until SIGINT or SIGTERM, and then exits with status 1 if dead letters remain or a projection is stopped. Nodes
-    may run the same projections: each event counts once.
+    may run the same projections at the same time: each event is applied to a table only once.
     """
 
     async def work(engine: Any, kept: Any) -> None:
@@ -113,7 +114,7 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         declared = [_declared(name) for name in names]
         async with Projections(journal, database, declared) as projections:
-            click.echo(f"{', '.join(names)} follow the journal")
+            click.echo(f"Running {', '.join(names)}. Press Ctrl-C to stop.")
             await stopped.wait()
             problems = [await projections.problem(each, deadline_s=0) for each in declared]
         if any(problems):
@@ -129,9 +130,10 @@ def run_projections(names: tuple[str, ...], database: str, journal: str) -> None
 @_database
 @journal_option
 def wait(name: str, version: int | None, database: str, journal: str) -> None:
-    """Shows a projection's progress until it has caught up.
+    """Wait until a projection has caught up.
 
-    Exits with status 1 if it is stopped or paused, has dead letters, or its version cannot be shown.
+    Shows the progress. Exits with status 1 if the projection is stopped or paused, has dead letters, or its version
+    cannot become the one that readers see.
     """
 
     async def show(engine: Any, kept: Any, store: Store) -> None:
@@ -140,7 +142,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
         found = await _version_of(engine, kept, name, version)
         with progress_shown() as progress:
             await wait_for(store, engine, name, found, progress)
-        click.echo(f"{name} {found} has everything")
+        click.echo(f"{name} {found} has caught up.")
 
     _with_both(database, journal, show)
 
@@ -148,7 +150,7 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
 @projection.command("list")
 @_database
 def list_projections(database: str) -> None:
-    """Shows what there is: its state, and what was put aside."""
+    """List projections with their state and dead letters."""
 
     async def show(engine: Any, kept: Any) -> None:
         import sqlalchemy as sa
@@ -164,7 +166,7 @@ def list_projections(database: str) -> None:
             positions = {
                 tuple(row[:2]): row[2] for row in await db.execute(taken.group_by(cursor.c.name, cursor.c.version))
             }
-        table = table_of("projection", "version", "state", "shown", "records passed", "put aside")
+        table = table_of("projection", "version", "state", "shown", "records processed", "dead letters")
         for row in states:
             done, count = positions.get((row.name, row.version), 0), letters.get((row.name, row.version), 0)
             shown = "yes" if row.shown and row.tables else ""
@@ -186,7 +188,9 @@ async def _version_of(engine: Any, kept: Any, name: str, version: int | None) ->
         found: list[int] = list(await db.scalars(sa.select(kept.STATE.c.version).where(kept.STATE.c.name == name)))
     if not found or version not in (None, *found):
         what = f"version {version} of" if found else "projection"
-        raise click.ClickException(f"there is no {what} {name}: `actorkit projection list` has all")
+        raise click.ClickException(
+            f"There is no {what} {name}. Run `actorkit projection list` to list the projections."
+        )
     return version or max(found)
 
 
@@ -213,10 +217,10 @@ async def _state_of(engine: Any, kept: Any, name: str, version: int | None) -> A
 @_version
 @_database
 def pause(name: str, version: int | None, database: str) -> None:
-    """Stops a projection, until it is resumed."""
+    """Pause a projection until it is resumed."""
 
     async def work(engine: Any, kept: Any) -> None:
-        click.echo(f"{name} {await _set(engine, kept, name, version, state='paused')} is paused within a second")
+        click.echo(f"{name} {await _set(engine, kept, name, version, state='paused')} will pause within a second.")
 
     _with_database(database, work)
 
@@ -226,7 +230,7 @@ def pause(name: str, version: int | None, database: str) -> None:
 @_version
 @_database
 def resume(name: str, version: int | None, database: str) -> None:
-    """Goes on with a projection that was paused."""
+    """Resume a paused projection."""
 
     async def work(engine: Any, kept: Any) -> None:
         state = await _state_of(engine, kept, name, version)
@@ -234,7 +238,7 @@ def resume(name: str, version: int | None, database: str) -> None:
             raise click.ClickException(printable(f"{name} {state.version} is stopped: {state.problem}."))
         # What no release takes any more is forgotten, and those that run say again what they take.
         found = await _set(engine, kept, name, version, state="filling", events=[])
-        click.echo(f"{name} {found} goes on within a second")
+        click.echo(f"{name} {found} will resume within a second.")
 
     _with_database(database, work)
 
@@ -242,13 +246,13 @@ def resume(name: str, version: int | None, database: str) -> None:
 @projection.command()
 @_name
 @_version
-@click.option("--yes", is_flag=True, help="Do not ask before events are delivered again.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation before events are delivered again.")
 @_database
 def rebuild(name: str, version: int | None, yes: bool, database: str) -> None:
-    """Empties the tables of a projection and fills them anew.
+    """Empty a projection's tables and project them again.
 
-    To have the old rows shown until the new ones are there, raise the version instead. Whoever is told at least once is
-    told everything again. Events that were dropped are tried anew, and stay in the list of dead letters.
+    To keep the old rows readable until the new ones are ready, raise the projection's version instead. An at-least-once
+    consumer receives every event again. Dropped dead letters are tried again, and stay in the list of dead letters.
     """
 
     async def work(engine: Any, kept: Any) -> None:
@@ -257,23 +261,23 @@ def rebuild(name: str, version: int | None, yes: bool, database: str) -> None:
         state = await _state_of(engine, kept, name, version)
         found = state.version
         if not state.tables and not yes:
-            click.confirm(f"{name} will deliver every event of the journal again. Go on?", abort=True, err=True)
+            click.confirm(f"{name} will deliver every event of the journal again. Continue?", abort=True, err=True)
         async with kept.exclusive(engine) as db:
             await db.run_sync(admin.rebuild, name, found)
-        click.echo(f"{name} {found} is filled anew: `actorkit projection wait {name}` shows how far it is")
+        click.echo(f"{name} {found} is being rebuilt. Run `actorkit projection wait {name}` to follow the progress.")
 
     _with_database(database, work)
 
 
 @projection.command()
 @_name
-@click.option("--version", type=int, required=True, help="Of the table.")
-@click.option("--force", is_flag=True, help="Also if it is the only version. This frees its names.")
+@click.option("--version", type=int, required=True, help="The version to delete.")
+@click.option("--force", is_flag=True, help="Delete it even if it is the only version. This frees its table names.")
 @_database
 def drop(name: str, version: int, force: bool, database: str) -> None:
-    """Deletes a version that no program fills any more.
+    """Delete a projection version that is no longer used.
 
-    If it is shown, the newest other one that is complete is shown from then on.
+    If readers see this version, they see the newest other complete version from then on.
     """
 
     async def work(engine: Any, kept: Any) -> None:
@@ -282,25 +286,43 @@ def drop(name: str, version: int, force: bool, database: str) -> None:
         await _version_of(engine, kept, name, version)
         async with kept.exclusive(engine) as db:
             sharers = await db.run_sync(admin.drop, name, version, force=force)
-        click.echo(f"{name} {version} is gone")
+        click.echo(f"Dropped {name} {version}.")
         for other in sharers:
-            click.echo(f"{other} shared a table with it: run `actorkit projection rebuild {other}`")
+            click.echo(f"{other} shared a table with it. Run `actorkit projection rebuild {other}`.")
 
     _with_database(database, work)
 
 
 @projection.command()
 @click.argument("table", metavar="MODULE:NAME")
-@click.option("--every", type=click.FloatRange(min=0, min_open=True), help="Again after so many seconds, for ever.")
 @click.option(
+    "--every-s",
+    "--every",
+    "every",
+    type=click.FloatRange(min=0, min_open=True),
+    help="Repeat the comparison at this interval, in seconds, until interrupted.",
+)
+@click.option(
+    "--delay-s",
     "--delay",
+    "delay",
     type=click.FloatRange(0, 86_400),
     default=5.0,
     show_default=True,
-    help="Seconds that the table is given to catch up.",
+    help="Seconds to wait for the table to catch up.",
 )
-@click.option("--metrics", metavar="HOST:PORT", help="Shows Prometheus there what was found, with --every.")
-@click.option("--lag-max", type=float, help="For a topic: the seconds that an event may have taken to get there.")
+@click.option(
+    "--metrics",
+    metavar="HOST:PORT",
+    help="Serve the results as Prometheus metrics at this address. Use it with --every-s.",
+)
+@click.option(
+    "--lag-max-s",
+    "--lag-max",
+    "lag_max",
+    type=float,
+    help="For a topic: exit with status 1 if an event took more than this many seconds to arrive.",
+)
 @_database
 @journal_option
 def verify(
@@ -312,9 +334,9 @@ def verify(
     database: str,
     journal: str,
 ) -> None:
-    """Compares a table or a Kafka topic with the journal.
+    """Compare a table or Kafka topic with the journal.
 
-    Exits with status 1 if rows differ or dead letters remain. Nodes may run meanwhile.
+    Exits with status 1 if rows differ or dead letters remain. It is safe to run while nodes are running.
     """
 
     async def compare(engine: Any, kept: Any, store: Store) -> None:
@@ -324,20 +346,25 @@ def verify(
         declared = _declared(table)
         if hasattr(declared, "make_output"):
             if every is not None or metrics is not None:
-                raise click.UsageError("--every and --metrics apply to tables only")
+                raise click.UsageError("--every-s and --metrics apply to tables only. Omit them for a topic.")
             return await _verify_topic(store, engine, declared, lag_max)
         if not isinstance(declared, type) or not issubclass(declared, Table):
-            raise click.UsageError(f"{table} is no Table: what follows from methods with SQL cannot be made anew aside")
+            raise click.UsageError(
+                f"{table} is not a Table. Only a Table or a Kafka topic can be verified, because the rows of other "
+                "projections cannot be recomputed separately."
+            )
         if metrics is not None:
             host, port = host_and_port(metrics)
             start_http_server(port, host)
         while True:
             with progress_shown() as progress:
                 compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
-            without = f"; {left_out} left out, of which events were put aside" if left_out else ""
+            without = f"; {left_out} skipped because of dead letters" if left_out else ""
             click.echo(f"{compared} entities compared, {len(wrong)} rows differ{without}")
             if left_out:
-                wrong.insert(0, f"{left_out} entities wait behind dead letters. See `actorkit dead-letters list`")
+                wrong.insert(
+                    0, f"{left_out} entities wait behind dead letters. Run `actorkit dead-letters list` to see them."
+                )
             if wrong and every is None:
                 raise click.ClickException("\n".join(map(printable, wrong[:100])))
             for line in wrong[:100]:
@@ -362,7 +389,7 @@ async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float |
     report = await verify_topic(store, sink, heads)
     click.echo(f"{report.events} events compared, the longest delay was {report.delay_max_s:.2f} s")
     if lag_max_s is not None and report.delay_max_s > lag_max_s:
-        faults.append(f"the delay exceeds {lag_max_s:g} s")
+        faults.append(f"The longest delay exceeds --lag-max-s, which is {lag_max_s:g} s.")
     if faults or report.faults:
         raise click.ClickException("\n".join(map(printable, faults + report.faults)))
 
@@ -372,16 +399,16 @@ async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float |
 
 @click.group("dead-letters")
 def letters() -> None:
-    """Events that a table could not take.
+    """Manage events that a projection failed to process.
 
-    Later ones of the same entity wait behind them, and all others go on.
+    Later events of the same entity wait behind a dead letter. Other entities are not affected.
     """
 
 
 @letters.command("list")
 @_database
 def list_letters(database: str) -> None:
-    """Shows them, oldest first."""
+    """List the dead letters, oldest first."""
 
     async def show(engine: Any, kept: Any) -> None:
         import sqlalchemy as sa
@@ -401,7 +428,7 @@ def list_letters(database: str) -> None:
 @click.argument("id", type=int)
 @_database
 def show(id: int, database: str) -> None:
-    """Shows all of one: what the event has, and where it went wrong."""
+    """Show a dead letter's event and traceback."""
 
     async def work(engine: Any, kept: Any) -> None:
         import msgspec
@@ -410,7 +437,9 @@ def show(id: int, database: str) -> None:
         async with engine.connect() as db:
             row = (await db.execute(sa.select(kept.LETTER).where(kept.LETTER.c.id == id))).first()
         if row is None:
-            raise click.ClickException(f"there is no dead letter {id}")
+            raise click.ClickException(
+                f"There is no dead letter with id {id}. `actorkit dead-letters list` shows the ids."
+            )
         stream = printable(row.stream.decode())
         click.echo(f"{stream}, event {row.sequence}: {row.event}, version {row.event_version}, {row.state}")
         click.echo(printable(f"{msgspec.msgpack.decode(row.payload)}\n{row.trace}", keep_newlines=True))
@@ -420,7 +449,7 @@ def show(id: int, database: str) -> None:
 
 def _tell(database: str, ids: tuple[int, ...], every: bool, state: str, done: str) -> None:
     if bool(ids) == every:
-        raise click.UsageError("give the ids, as `actorkit dead-letters list` shows them, or --all")
+        raise click.UsageError("Give either dead letter ids or --all. `actorkit dead-letters list` shows the ids.")
 
     async def work(engine: Any, kept: Any) -> None:
         import sqlalchemy as sa
@@ -430,14 +459,16 @@ def _tell(database: str, ids: tuple[int, ...], every: bool, state: str, done: st
         async with engine.begin() as db:
             count = (await db.execute(changed if every else changed.where(letter.c.id.in_(ids)))).rowcount
         if not count:
-            raise click.ClickException("there is no such dead letter that waits: `actorkit dead-letters list` has all")
-        click.echo(f"{count} {done} within a second, by the nodes that run")
+            raise click.ClickException(
+                "No waiting dead letter matches. `actorkit dead-letters list` shows the ids and states."
+            )
+        click.echo(f"{count} marked to be {done}. Running projections apply this within a second.")
 
     _with_database(database, work)
 
 
 _ids = click.argument("ids", type=int, nargs=-1)
-_every = click.option("--all", "every", is_flag=True, help="All that there are.")
+_every = click.option("--all", "every", is_flag=True, help="Select all waiting dead letters.")
 
 
 @letters.command()
@@ -445,8 +476,8 @@ _every = click.option("--all", "every", is_flag=True, help="All that there are."
 @_every
 @_database
 def retry(ids: tuple[int, ...], every: bool, database: str) -> None:
-    """Has events taken again, with all that has come since."""
-    _tell(database, ids, every, "retry", "are tried again")
+    """Retry dead letters and the events behind them."""
+    _tell(database, ids, every, "retry", "retried")
 
 
 @letters.command("drop")
@@ -454,8 +485,8 @@ def retry(ids: tuple[int, ...], every: bool, database: str) -> None:
 @_every
 @_database
 def drop_letters(ids: tuple[int, ...], every: bool, database: str) -> None:
-    """Leaves events out, and goes on with what has come since.
+    """Skip dead letters and process the events behind them.
 
-    They stay in the list, as dropped.
+    They stay in the list with the state "dropped".
     """
-    _tell(database, ids, every, "drop", "are left out")
+    _tell(database, ids, every, "drop", "dropped")

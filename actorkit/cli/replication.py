@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from actorkit.cli.opened import as_json, store_of, with_journal, with_store
+from actorkit.cli.options import JournalCommand
 from actorkit.journal.comparing import lag_of, lost_records
 from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.standby import StandbyStore
@@ -23,7 +24,7 @@ __all__ = ["check_standby", "diff", "lag", "require"]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-@click.command()
+@click.command(cls=JournalCommand)
 @click.argument("url", metavar="JOURNAL", envvar="ACTORKIT_JOURNAL")
 @click.option("--standby/--no-standby", default=None, help="Set the requirement, or remove it.")
 def require(url: str, standby: bool | None) -> None:
@@ -35,17 +36,17 @@ def require(url: str, standby: bool | None) -> None:
     Run this as the owner of the journal's tables. That role also needs pg_read_all_stats.
     """
     if standby is None:
-        raise click.UsageError("give --standby or --no-standby; `actorkit journal check` shows the current state")
+        raise click.UsageError("Give --standby or --no-standby. `actorkit journal check` shows the current state.")
 
     async def work(store: Store) -> None:
         if not isinstance(store, StandbyStore):
-            raise click.ClickException("only a journal in PostgreSQL can have a standby")
+            raise click.ClickException("Only a PostgreSQL journal can have a standby. Give a postgresql:// URL.")
         if store.read_only:
-            raise click.ClickException("the URL has read_only=true: give the primary's URL without it")
+            raise click.ClickException("The URL has read_only=true. Give the primary's URL without that parameter.")
         await store.require_standby(standby)
         await check_standby(store)
         if not standby:
-            click.echo("no standby is required")
+            click.echo("No standby is required.")
 
     with_journal(url, work)
 
@@ -58,14 +59,16 @@ async def check_standby(store: Store) -> None:
     if state.problem:
         raise click.ClickException(state.problem)
     if state.required:
-        click.echo(f"a standby is required; synchronous standbys connected: {state.connected}")
+        click.echo(f"A standby is required. Synchronous standbys connected: {state.connected}")
 
 
 @click.command()
 @click.argument("primary")
 @click.argument("replica")
 @click.option(
+    "--lag-max-s",
     "--max-s",
+    "max_s",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
     help="Exit with status 1 if the replica lacks a record that is this old or older.",
@@ -86,9 +89,9 @@ def lag(primary: str, replica: str, max_s: float | None, as_json: bool) -> None:
         elif found.records:
             click.echo(f"records behind: {found.records:,} (shards: {found.shards:,}; oldest: {seconds:,.1f} s)")
         else:
-            click.echo("the replica has every record")
+            click.echo("The replica has every record.")
         if max_s is not None and found.records and seconds >= max_s:
-            raise click.ClickException(f"the replica is {seconds:,.1f} s behind, and --max-s is {max_s:g}")
+            raise click.ClickException(f"The replica is {seconds:,.1f} s behind, and --lag-max-s is {max_s:g}.")
 
     _with_both(primary, replica, work)
 
@@ -111,7 +114,7 @@ def diff(old: str, new: str) -> None:
             click.echo(msgspec.json.encode(_exported(record)))
             records += 1
             events += bool(record.type)
-        click.echo(f"lost records: {records:,} (events: {events:,})" if records else "no record was lost", err=True)
+        click.echo(f"lost records: {records:,} (events: {events:,})" if records else "No record was lost.", err=True)
 
     _with_both(old, new, work)
 

@@ -15,6 +15,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.options import Duration
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
@@ -50,12 +51,15 @@ class _Filter(NamedTuple):
 
 @click.group("runs", invoke_without_command=True)
 @journal_option
-@click.option("--workflow", metavar="NAME", help="Only runs of this workflow.")
-@click.option("--phase", "phases", type=click.Choice(PHASES), multiple=True, help="Only this phase; may be repeated.")
+@click.option("--workflow", metavar="NAME", help="Select runs of this workflow.")
+@click.option(
+    "--phase", "phases", type=click.Choice(PHASES), multiple=True, help="Select runs in this phase. May be repeated."
+)
 @click.option("--held", is_flag=True, help="Short for --phase held.")
 @click.option("--failed", is_flag=True, help="Short for --phase refused --phase stuck.")
-@click.option("--step", help="Only runs at this step, such as Wallet.hold.")
-@click.option("--older", type=float, metavar="HOURS", help="Only runs that started at least this long ago.")
+@click.option("--step", help="Select runs at this step, such as Wallet.hold.")
+@click.option("--older-than", type=Duration(), help="Select runs that started at least this long ago: 90s, 12h, 30d.")
+@click.option("--older", type=float, metavar="HOURS", hidden=True, help="Deprecated: use --older-than.")
 @as_json
 @click.pass_context
 def runs(
@@ -66,6 +70,7 @@ def runs(
     held: bool,
     failed: bool,
     step: str | None,
+    older_than: timedelta | None,
     older: float | None,
     as_json: bool,
 ) -> None:
@@ -77,7 +82,11 @@ def runs(
     running node.
     """
     if older is not None and not 0 <= older <= _OLDER_MAX_H:
-        raise click.BadParameter(f"give a number of hours from 0 to {_OLDER_MAX_H:,}", param_hint="--older")
+        raise click.BadParameter(f"Give a number of hours from 0 to {_OLDER_MAX_H:,}.", param_hint="--older")
+    if older_than is not None:
+        if older is not None:
+            raise click.UsageError("--older is the former spelling of --older-than. Give only --older-than.")
+        older = older_than / timedelta(hours=1)
     phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
     wanted = context.obj = _Filter(journal, workflow, phases, step, older)
     if context.invoked_subcommand is None:
@@ -88,14 +97,14 @@ def runs(
 @_names
 @click.pass_obj
 def retry_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
-    """Try held runs again, as in `actorkit runs --held retry`."""
+    """Retry held runs, as in `actorkit runs --held retry`."""
 
     async def retry(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
         await _open_phase(system, pid)
         await system.runner.tell(pid, "go_on")
         return ()
 
-    _act_on(wanted, names, retry, "to be tried again")
+    _act_on(wanted, names, retry, "queued for retry")
 
 
 @runs.command("cancel")
@@ -108,7 +117,10 @@ def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
         phase = await _open_phase(system, pid)
         await system.runner.tell(pid, "cancel")
         if phase == Phase.HELD:
-            hint = "is held, so it is cancelled once its code is fixed; `terminate` ends it without compensation"
+            hint = (
+                "is held, so it will be cancelled once its code is fixed. To end it now without compensation, use "
+                "`terminate`."
+            )
             click.echo(printable(f"{pid} {hint}"), err=True)
         return ()
 
@@ -117,12 +129,12 @@ def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
 
 @runs.command("terminate")
 @_names
-@click.option("--reason", default="", help="Stored with each run, and part of the error that its callers get.")
+@click.option("--reason", default="", help="A reason to store with each run. Callers see it in the error.")
 @click.pass_obj
 def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None:
     """End runs without running their code.
 
-    Lists the compensations that are left undone. A run that has any ends in the phase stuck.
+    Lists the compensations that were not run. A run that has any ends in the phase "stuck".
     """
 
     async def terminate(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
@@ -133,11 +145,17 @@ def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None
 
 @runs.command("rewind")
 @_names
-@click.option("--to", "step", required=True, metavar="STEP", help="Such as charge, charge#2 or Wallet.hold.")
+@click.option(
+    "--to",
+    "step",
+    required=True,
+    metavar="STEP",
+    help="The step to go back to, such as charge, charge#2 or Wallet.hold.",
+)
 @click.option("--force", is_flag=True, help="Also drop entity commands and steps that have a compensation.")
 @click.pass_obj
 def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool) -> None:
-    """Take held runs back to a step.
+    """Rewind held runs to a step.
 
     The recorded outcomes from that step on are dropped and listed, and the run continues with the current code.
     """
@@ -169,10 +187,10 @@ async def _list(wanted: _Filter, as_json: bool, store: Store) -> None:
             separator = ",\n "
         click.echo("]")
         return
-    table = table_of("run", "phase", "step", "tries", "begun", "why")
+    table = table_of("run", "phase", "step", "attempts", "started", "reason")
     async for run in _matching(wanted, store):
         if table.row_count == _SHOWN_MAX:
-            table.caption = f"More than {_SHOWN_MAX:,} runs match: narrow the options, or use --json to get all."
+            table.caption = f"More than {_SHOWN_MAX:,} runs match. Narrow the selection, or use --json to get all."
             break
         begun = f"{run.started_at:%Y-%m-%d %H:%M:%S}Z"
         table.add_row(f"{run.workflow}/{run.id}", run.phase, run.step, str(run.tries or ""), begun, run.why)
@@ -184,7 +202,7 @@ async def _matching(wanted: _Filter, store: Store) -> AsyncIterator[ListedRun]:
     workflows = sorted({workflow for workflow, _ in await store.count_runs()})
     if wanted.workflow is not None and wanted.workflow not in workflows:
         known = ", ".join(workflows) or "none"
-        raise click.ClickException(printable(f"workflow {wanted.workflow!r} has no runs; these have some: {known}"))
+        raise click.ClickException(printable(f"Workflow {wanted.workflow!r} has no runs. Workflows with runs: {known}"))
     for workflow in workflows if wanted.workflow is None else [wanted.workflow]:
         listing = RunListing(store, workflow, phase=wanted.phases or None, step=wanted.step, started_before=before)
         async for run in listing:
@@ -194,7 +212,9 @@ async def _matching(wanted: _Filter, store: Store) -> AsyncIterator[ListedRun]:
 def _act_on(wanted: _Filter, names: tuple[str, ...], action: _Action, done: str) -> None:
     """Acts on the named runs or on the matching ones. Exits with status 1 and lists the runs for which that failed."""
     if bool(names) == wanted.is_set:
-        raise click.UsageError("name runs, such as transfer/t-17, or select them, as in `actorkit runs --held retry`")
+        raise click.UsageError(
+            "Either name runs, such as transfer/t-17, or select them with options, as in `actorkit runs --held retry`."
+        )
     named = [_pid_of(name) for name in dict.fromkeys(names)]
 
     async def work(store: Store) -> None:
@@ -214,7 +234,7 @@ def _act_on(wanted: _Filter, names: tuple[str, ...], action: _Action, done: str)
                         click.echo(printable(f"{pid}: {line}"))
         click.echo(f"{len(pids) - len(failures)} {done}")
         if failures:
-            raise click.ClickException("\n".join(["not these:", *failures]))
+            raise click.ClickException("\n".join(["The command failed for these runs:", *failures]))
 
     with_journal(wanted.journal, work)
 
@@ -222,16 +242,16 @@ def _act_on(wanted: _Filter, names: tuple[str, ...], action: _Action, done: str)
 def _pid_of(name: str) -> PersistenceId:
     workflow, slash, id = name.partition("/")
     if not slash:
-        raise click.UsageError(f"{name!r} names no run: give the workflow, too, as in transfer/t-17")
+        raise click.UsageError(f"{name!r} is not a run name. Give WORKFLOW/ID, such as transfer/t-17.")
     try:
         return PersistenceId.checked(workflow, id)
     except ConfigurationError as error:
-        raise click.UsageError(printable(f"{name!r:.100} names no run: {error}")) from error
+        raise click.UsageError(printable(f"{name!r:.100} is not a run name. {error}")) from error
 
 
 async def _open_phase(system: ActorSystem, pid: PersistenceId) -> str:
     """The phase of a run. Raises ``Rejected`` if it has ended or does not exist."""
     phase: str = (await system.runner.tell(pid, "status")).phase
     if phase not in (Phase.RUNNING, Phase.WAITING, Phase.HELD):
-        raise Rejected(f"it has ended: it is {phase}" if phase else "there is no run of this id")
+        raise Rejected(f"The run has already finished (phase: {phase})." if phase else "There is no run of this id.")
     return phase

@@ -25,50 +25,53 @@ from actorkit.workflow.runner import Runner
 __all__ = ["Measured", "NodeMetrics"]
 
 _ENTITIES: Final = {
-    "commands": "Commands that entities have carried out.",
-    "queries": "Queries that entities have answered.",
-    "rejected": "Calls that entities have refused.",
-    "messages_refused": "Messages and reminders that were refused, and are kept for people to look at.",
-    "deduplicated": "Commands that came again, and were answered as the first time.",
-    "handler_failures": "Handlers that raised: defects.",
-    "settlements": "Entities that went back to what the journal says, since something had failed.",
-    "recoveries": "Entities that were brought into memory, or back to what the journal says.",
-    "recovery_failures": "Entities whose state could not be rebuilt, or whose journal could not be read.",
-    "events_replayed": "Events that were read for recoveries.",
-    "snapshots_ignored": "Snapshots that could not be used, so that more events were read instead.",
-    "effects_failed": "Exceptions in what was to follow a commit, such as publishing: defects.",
+    "commands": "Commands that entities executed.",
+    "queries": "Queries that entities answered.",
+    "rejected": "Calls that entities rejected.",
+    "messages_refused": "Messages and reminders that their receivers rejected.",
+    "deduplicated": "Repeated commands that were answered with their first reply.",
+    "handler_failures": "Handlers that raised an unexpected exception.",
+    "settlements": "Times that an entity reloaded its state from the journal after a failure.",
+    "recoveries": "Entity recoveries, at activation or after a failure.",
+    "recovery_failures": "Failed recoveries: the state could not be rebuilt or the journal was unreadable.",
+    "events_replayed": "Events replayed during recoveries.",
+    "snapshots_ignored": "Unusable snapshots that recovery skipped.",
+    "effects_failed": "Unexpected exceptions in work that follows a commit, such as publishing.",
 }
 _REMOTING: Final = {
-    "connects": ("connected", "Connections that have come about."),
-    "reconnects": ("reconnected", "Connections to nodes to which there had been one before."),
-    "disconnects": ("disconnected", "Connections that have ended or broken."),
-    "failed_connects": ("unreachable", "Attempts to connect that came to nothing."),
-    "refused_handshakes": ("handshakes_failed", "Connections of others that did not get past the handshake."),
-    "turned_away_connections": ("connections_turned_away", "Connections of others beyond the limits."),
-    "sent_messages": ("messages_sent", "Messages that were written to connections."),
-    "received_messages": ("messages_received", "Messages that have come."),
-    "sent_frames": ("frames_sent", "Frames that were written to connections."),
-    "received_frames": ("frames_received", "Frames that have come."),
-    "sent_bytes": ("bytes_sent", "Bytes of frames that were written to connections."),
-    "received_bytes": ("bytes_received", "Bytes of frames that have come."),
-    "failed_receivers": ("receivers_failed", "Exceptions out of receivers of messages: defects."),
+    "connects": ("connected", "Connections established with other nodes."),
+    "reconnects": ("reconnected", "Connections re-established with a node that was connected before."),
+    "disconnects": ("disconnected", "Connections that closed or broke."),
+    "failed_connects": ("unreachable", "Failed connection attempts."),
+    "refused_handshakes": ("handshakes_failed", "Incoming connections that failed the handshake."),
+    "turned_away_connections": (
+        "connections_turned_away",
+        "Incoming connections that were closed because a limit was reached.",
+    ),
+    "sent_messages": ("messages_sent", "Messages sent to other nodes."),
+    "received_messages": ("messages_received", "Messages received from other nodes."),
+    "sent_frames": ("frames_sent", "Frames sent to other nodes."),
+    "received_frames": ("frames_received", "Frames received from other nodes."),
+    "sent_bytes": ("bytes_sent", "Bytes sent to other nodes."),
+    "received_bytes": ("bytes_received", "Bytes received from other nodes."),
+    "failed_receivers": ("receivers_failed", "Unexpected exceptions in the handlers of messages from other nodes."),
 }
 _DOCUMENTS: Final = {
-    "documents": ("documents", "Shards whose newest document is here."),
-    "uncovered_shards": ("uncovered", "Shards of which there is no document here yet."),
-    "keys": ("keys", "Keys in all documents, deleted ones included."),
-    "document_bytes": ("size_bytes", "Keys and values in all documents."),
+    "documents": ("documents", "Shards whose current read model document is on this node."),
+    "uncovered_shards": ("uncovered", "Shards whose read model document has not reached this node yet."),
+    "keys": ("keys", "Keys in the read model, including deleted ones."),
+    "document_bytes": ("size_bytes", "Size of the keys and values in the read model, in bytes."),
 }
 _READ_MODEL: Final = {
-    "rounds": ("rounds", "Peers that were asked what they have."),
-    "sent_updates": ("updates_sent", "Updates of documents that were sent."),
-    "sent_update_bytes": ("update_bytes_sent", "Bytes of these."),
-    "received_updates": ("updates_received", "Updates of documents that have come."),
-    "received_update_bytes": ("update_bytes_received", "Bytes of these."),
-    "refused_updates": ("updates_refused", "Messages that could not be used and were thrown away."),
-    "gaps": ("gaps", "Updates that built on something that was missing; it was asked for."),
-    "refused_values": ("values_refused", "Values that do not fit the type that is declared here."),
-    "adopted_shards": ("adopted", "Shards whose logs were read to the end after they were taken over."),
+    "rounds": ("rounds", "Version comparisons that this node started with a peer."),
+    "sent_updates": ("updates_sent", "Read model updates sent."),
+    "sent_update_bytes": ("update_bytes_sent", "Bytes of read model updates sent."),
+    "received_updates": ("updates_received", "Read model updates received."),
+    "received_update_bytes": ("update_bytes_received", "Bytes of read model updates received."),
+    "refused_updates": ("updates_refused", "Invalid read model messages that were discarded."),
+    "gaps": ("gaps", "Updates that depended on missing data, which was then requested."),
+    "refused_values": ("values_refused", "Published values that do not match the type declared on this node."),
+    "adopted_shards": ("adopted", "Acquired shards for which the read model has caught up with the journal."),
 }
 """The read model's metrics by name: the attribute that counts each, and its help text."""
 
@@ -134,16 +137,16 @@ def _counters(prefix: str, source: object, names: Mapping[str, tuple[str, str]])
 
 
 def _of_entities(node: Measured) -> Iterator[Metric]:
-    yield _gauge("entities", "Entities in memory.", node.region.entities)
+    yield _gauge("entities", "Active entities on this node.", node.region.entities)
     yield from _counters("entity", node.counters, {name: (name, help) for name, help in _ENTITIES.items()})
 
 
 def _of_the_journal(writer: GroupCommit) -> Iterator[Metric]:
     yield _counter("journal_batches", "Commits to the journal.", writer.batches)
     yield _counter("journal_appends", "Commands whose events were committed.", writer.appends)
-    yield _counter("journal_bytes", "Content that was committed.", writer.bytes)
+    yield _counter("journal_bytes", "Bytes committed to the journal.", writer.bytes)
     yield _gauge("journal_queue", "Appends that wait for the next commit.", writer.queued)
-    yield _gauge("journal_commit_seconds", "How long the last commit took.", writer.commit_last_s)
+    yield _gauge("journal_commit_seconds", "Duration of the last commit, in seconds.", writer.commit_last_s)
 
 
 def _of_standbys(state: StandbyState) -> Iterator[Metric]:
@@ -152,16 +155,18 @@ def _of_standbys(state: StandbyState) -> Iterator[Metric]:
 
 
 def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
-    yield _counter("messages_delivered", "Messages and reminders that were handled, or refused.", courier.delivered)
-    yield _counter("messages_failed", "Deliveries that came to nothing, and are tried again.", courier.failed)
-    yield _gauge("messages_under_way", "Deliveries that have no answer yet.", courier.under_way)
-    yield _gauge("runs_under_way", "Runs of workflows that this node has in memory.", runner.under_way)
+    yield _counter(
+        "messages_delivered", "Messages and reminders that were delivered, including rejected ones.", courier.delivered
+    )
+    yield _counter("messages_failed", "Failed deliveries, which will be retried.", courier.failed)
+    yield _gauge("messages_under_way", "Deliveries in progress.", courier.under_way)
+    yield _gauge("runs_under_way", "Workflow runs in memory on this node.", runner.under_way)
 
 
 def _of_remoting(remoting: Remoting) -> Iterator[Metric]:
     counters = remoting.counters
     yield _gauge("remoting_connections", "Connections to other nodes.", len(remoting.peers))
-    yield _gauge("remoting_queued_messages", "Messages that wait for a connection.", remoting.queued_messages)
+    yield _gauge("remoting_queued_messages", "Messages that wait to be sent to other nodes.", remoting.queued_messages)
     yield from _counters("remoting", counters, _REMOTING)
     lost = {
         "not accepted": counters.messages_not_accepted,
@@ -169,7 +174,7 @@ def _of_remoting(remoting: Remoting) -> Iterator[Metric]:
         "not understood": counters.messages_dropped,
     }
     help = (
-        "Messages that were not accepted for sending, were accepted and never written, or came and were not understood."
+        "Messages between nodes that were lost: not accepted for sending, never sent, or received but not understood."
     )
     yield _counter("remoting_lost_messages", help, lost, "how")
 
@@ -178,12 +183,12 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
     members = Counter(member.status for member in cluster.members)
     by_status = {status.name.lower(): members[status] for status in Status}
     unreachable = sum(not member.reachable for member in cluster.members)
-    valid = "1 while this node surely is a member, so that it may answer from memory, else 0."
+    valid = "1 while this node's membership lease is valid, so that it may answer from memory; otherwise 0."
     changes = {change.value: cluster.changes[change] for change in MemberChange}
-    yield _gauge("cluster_members", "Members, as this node sees them.", by_status, "status")
+    yield _gauge("cluster_members", "Cluster members known to this node, by status.", by_status, "status")
     yield _gauge("cluster_unreachable_members", "Members to which this node has no connection.", unreachable)
     yield _gauge("cluster_valid", valid, cluster.valid())
-    yield _counter("cluster_changes", "What has happened to members.", changes, "change")
+    yield _counter("cluster_changes", "Membership changes, by kind.", changes, "change")
 
 
 def _of_shards(node: Measured) -> Iterator[Metric]:
@@ -193,22 +198,22 @@ def _of_shards(node: Measured) -> Iterator[Metric]:
         "owned": sum(shard.served_tenure is not None for shard in region.shards),
         "draining": sum(shard.draining for shard in region.shards),
     }
-    wanted = "Shards with which this node has to do: those that it wants, owns, or drains to hand them off."
-    taken = "Shards that were acquired: from a hand-off, from nobody, or from an owner that was lost."
-    pending = "Calls of this node that wait for the answer of another node."
-    buffered = "Calls that wait for their shard: to hear who owns it, to reach that node, or to acquire it here."
+    wanted = "Shards that this node is acquiring, owns or is handing off, by phase."
+    taken = "Shards acquired, by source: a hand-off, no previous owner, or a failed owner."
+    pending = "Calls that wait for a reply from another node."
+    buffered = "Calls that wait for their shard's owner to be known, reachable or ready."
     yield _gauge("sharding_shards", wanted, phases, "phase")
-    yield _counter("sharding_handoffs", "Shards that were handed to others.", region.leases.handed_off)
+    yield _counter("sharding_handoffs", "Shards handed off to other nodes.", region.leases.handed_off)
     yield _counter("sharding_acquisitions", taken, region.leases.taken)
-    yield _counter("sharding_sent_calls", "Calls that were sent to other nodes.", region.router.sent)
-    yield _counter("sharding_received_calls", "Calls that came from other nodes.", received)
+    yield _counter("sharding_sent_calls", "Calls sent to other nodes.", region.router.sent)
+    yield _counter("sharding_received_calls", "Calls received from other nodes.", received)
     yield _gauge("sharding_pending_calls", pending, region.routing.out)
     yield _gauge("sharding_buffered_calls", buffered, region.routing.waiting)
 
 
 def _of_the_read_model(read_model: ReadModel) -> Iterator[Metric]:
     lag_s = read_model.oldest_s
-    help = "For how long, at most, something may have been committed that is not shown here; NaN: nobody can say."
+    help = "Upper bound on how far the read model is behind the journal, in seconds; NaN if unknown."
     yield _gauge("readmodel_lag_seconds", help, math.nan if lag_s == math.inf else lag_s)
     for name, (attribute, what) in _DOCUMENTS.items():
         yield _gauge(f"readmodel_{name}", what, getattr(read_model.replicator.catalog, attribute))

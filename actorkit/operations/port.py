@@ -110,7 +110,7 @@ class OperationsPort:
             if not request.path.startswith(_OPEN):
                 self._admit(request)
             if not self.node_is_started and request.path != _LIVE:
-                raise Problem(503, "unavailable", "it is starting", retryable=True)
+                raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             return await handler(request)
         except web.HTTPException as error:
             problem = Problem(error.status, error.reason.lower().replace(" ", "-"), error.reason)
@@ -128,10 +128,12 @@ class OperationsPort:
         transport = request.transport
         own = None if transport is None else transport.get_extra_info("sockname")
         if request.method not in ("GET", "HEAD") or own is None or not is_local(_bracketed(own[0])):
-            detail = "show the journal's token as Authorization: Bearer; `actorkit journal token` prints it"
+            detail = "Send the operator token in the header Authorization: Bearer. `actorkit journal token` prints it."
             raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
         if is_foreign_page(request.headers.get("Host", ""), request.headers.get("Origin")):
-            raise Problem(403, "forbidden", "this port is for its own machine, and not for pages of other sites")
+            raise Problem(
+                403, "forbidden", "The operations port does not accept requests from web pages of other sites."
+            )
 
     # -------------------------------------------------------------------------------------------------------- answers
 
@@ -164,7 +166,7 @@ class OperationsPort:
         type, id = request.match_info["type"], request.match_info["id"]
         after = request.query.get("after", "0")
         if not after.isascii() or not after.isdigit():
-            raise Problem(400, "invalid-request", "after is a version, as in ?after=12")
+            raise Problem(400, "invalid-request", "The parameter after must be a version number, such as ?after=12.")
         entity_type = self._node.entity_type(type)
         entries = read_history(self._node.store, f"{type}/{id}", entity_type, after=int(after[:18]), limit=_PAGE // 10)
         return _json({"events": [entry async for entry in entries]})

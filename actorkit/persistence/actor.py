@@ -1,4 +1,4 @@
-"""PersistentActor: the class that users subclass."""
+"""`PersistentActor`, the base class of entities."""
 
 from __future__ import annotations
 
@@ -36,14 +36,20 @@ _RECORD_BYTES: Final = 32
 
 
 class PersistentActor(Generic[S, E]):
-    """An entity whose state is the sum of its events.
+    """The base class of entities: virtual actors whose state is rebuilt from their events.
 
-    Subclass it with the state and the events it emits, ``PersistentActor[PoolState, Reserved | Released]``. For each
-    id there is one instance in the whole system, which handles one call at a time. It is made without arguments when a
-    first message for its id arrives, and its state is rebuilt from the journal. The entity type is named after the
-    class; ``class Pool(PersistentActor[...], name="pool")`` gives it another name, under which it is stored.
+    Give the state class and the event classes as type arguments::
 
-    An entity decides, and never waits: its commands and queries are plain functions of its state and their arguments.
+        class Pool(PersistentActor[PoolState, Reserved | Released]):
+            @command
+            def reserve(self, units: int) -> None: ...
+
+    Each id has at most one active instance in the cluster, which handles one call at a time. actorkit creates it
+    without arguments on the first call, and replays its events from the journal. Commands and queries are synchronous
+    functions of the state and their arguments, and cannot await.
+
+    The entity type is stored under the name of the class. To choose another name, or to keep the stored name when you
+    rename the class, write `class Pool(PersistentActor[...], name="pool")`.
     """
 
     entity_type: ClassVar[EntityType | None] = None
@@ -60,7 +66,7 @@ class PersistentActor(Generic[S, E]):
             ...
 
     def attach(self, entity: Decider) -> None:
-        """Binds the actor to its entity; called by the framework when that comes into memory."""
+        """Binds the instance to its entity. actorkit calls this at activation; applications do not."""
         self._entity = entity
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
@@ -81,15 +87,15 @@ class PersistentActor(Generic[S, E]):
 
     @property
     def state(self) -> S:
-        """The state after all events up to now, this command's included. Only ``@applies`` methods may change it."""
+        """The current state, including this command's events. Only `@applies` methods may change it."""
         state: S = self._entity.state
         return state
 
     @property
     def version(self) -> int:
-        """The number of the last event, those that this command has emitted included; 0 before the first.
+        """The number of the latest event, including those that this command has emitted; 0 before the first.
 
-        A command that only sends, reminds or forgets takes a number too, but only once it has returned.
+        A command that only calls `send`, `remind` or `forget` also takes a number, after it has returned.
         """
         return self._entity.sequence
 
@@ -100,9 +106,9 @@ class PersistentActor(Generic[S, E]):
 
     @property
     def context(self) -> Decision:
-        """Time, ids, the log and the caller's idempotency key, for the call that is being handled.
+        """The time, new ids, the logger and the caller's idempotency key for the current call.
 
-        They come from here, and from nowhere else, so that what a handler does can be repeated.
+        Take time and ids from here, so that the handler is deterministic.
         """
         return self.__deciding()
 
@@ -122,11 +128,18 @@ class PersistentActor(Generic[S, E]):
     # ------------------------------------------------------------------------------------------------ what it decides
 
     def emit(self, *events: E) -> None:
-        """Records that something has happened. It is applied to the state now; the reply leaves when it is durable.
+        """Records events and applies them to the state at once.
 
-        All that one command decides is stored together or not at all. What is applied, and stored, is a copy as the
-        journal will give it back. Raises ``DeclarationError`` for an undeclared event or one whose values do not fit
-        its declared types, ``ValueTooLarge`` beyond 32 MB in one command, and ``RuntimeError`` outside of a command.
+        All events, messages and reminders of one command are stored atomically, and the reply is sent once they are
+        durable. The state receives a decoded copy of each event, exactly as a replay would.
+
+        Args:
+            *events: Instances of the event classes that the entity declares.
+
+        Raises:
+            DeclarationError: An event's class is not declared, or a value does not match its field's type.
+            ValueTooLarge: The command has emitted more than 32 MB.
+            RuntimeError: Called outside of a command.
         """
         decision, entity = self.__deciding("emits events"), self._entity
         entity_type = entity.entity_type
@@ -159,8 +172,17 @@ class PersistentActor(Generic[S, E]):
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """A reference to an entity, typed as its class, or to a run of a workflow, whose commands can be sent: nothing
-        can be awaited here."""
+        """Returns a reference to another entity or to a workflow run, for use with `send` and `remind`.
+
+        Its calls cannot be awaited inside an entity.
+
+        Args:
+            cls: An entity class, or a function marked with `@workflow`.
+            id: The id of the entity or run.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
+        """
         self.__deciding()
         if not isinstance(cls, type):
             return cls.reference(NOWHERE, id)
@@ -168,11 +190,18 @@ class PersistentActor(Generic[S, E]):
         return EntityReference(NOWHERE, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 
     def send(self, call: Coroutine[Any, Any, object]) -> None:
-        """Has another entity's command carried out: ``self.send(self.get(Wallet, "ann").deposit(5))``.
+        """Sends a command to another entity: `self.send(self.get(Wallet, "ann").deposit(5))`.
 
-        It is delivered for certain, however long anybody is down, and acts once. What one entity sends to another is
-        handled in order. Nobody gets its reply; what the receiver refuses is listed by ``actorkit messages``. Raises
-        ``Overloaded`` where too many messages wait for the same receiver, and ``TypeError`` for what is no such call.
+        The message is stored in the outbox together with this command's events. It is delivered even after a crash and
+        takes effect once. Messages from one entity to another are handled in order. The reply is discarded. If the
+        receiver rejects the message, `actorkit messages list` shows it.
+
+        Args:
+            call: A command call on a reference from `get`. Do not await it.
+
+        Raises:
+            Overloaded: Too many messages already wait for the same receiver.
+            TypeError: `call` is not a command call.
         """
         decision = self.__deciding("sends messages")
         target, stored = decision.stored(call)
@@ -190,10 +219,21 @@ class PersistentActor(Generic[S, E]):
         after: timedelta | None = None,
         at: datetime | None = None,
     ) -> None:
-        """Has a command carried out later: ``self.remind("expire r1", self.release("r1"), after=timedelta(hours=1))``.
+        """Schedules a command: `self.remind("expire r1", self.release("r1"), after=timedelta(hours=1))`.
 
-        It is carried out once, at that time or as soon as anybody is up again. An entity has one reminder of each name:
-        another one moves it, ``forget`` takes it back. What is due already is carried out at once.
+        The reminder is durable. Its command runs once, at the given time or as soon as a node is up afterwards. A time
+        in the past means at once. Give exactly one of `after` and `at`.
+
+        Args:
+            name: Identifies the reminder within this entity. Scheduling the same name again replaces it, and `forget`
+                cancels it.
+            call: A call of a command, usually one of this entity's own. Do not await it.
+            after: The delay.
+            at: The time, with a time zone.
+
+        Raises:
+            TypeError: `call` is not a command call, or an argument has the wrong type.
+            ValueError: The name or the time is invalid.
         """
         decision = self.__deciding("sets reminders")
         if not 1 <= len(name) <= _REMINDER_NAME_MAX_CHARS:
@@ -215,7 +255,11 @@ class PersistentActor(Generic[S, E]):
         decision.reminders[name] = Reminder(name, at_us, stored)
 
     def forget(self, name: str) -> None:
-        """Takes the reminder of that name back, if there is one."""
+        """Cancels a reminder. Does nothing if there is none.
+
+        Args:
+            name: The name that was given to `remind`.
+        """
         self.__deciding("forgets reminders").reminders[name] = Reminder(name, 0)
 
     def __count(self, decision: Decision, stored: bytes) -> None:

@@ -41,7 +41,7 @@ class Addressed(Protocol[T_co]):
 
 
 class Method(Generic[P, R]):
-    """A command or query of one entity: ``pool.reserve(3)`` is a call of it, which acts once it is awaited."""
+    """A command or query of one entity. `pool.reserve(3)` creates a call, which is sent when it is awaited."""
 
     __slots__ = ("_deadline_s", "_handler", "_key", "_pid", "_target")
 
@@ -55,11 +55,17 @@ class Method(Generic[P, R]):
         self._deadline_s = deadline_s
 
     def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Method[P, R]:
-        """The same method, whose calls have an idempotency key (1 to 256 characters), or their own deadline.
+        """Returns the same method with an idempotency key or a deadline for its calls.
 
-        A command with a key takes effect once, and answers the same, however often it is sent within 24 hours, by
-        whomever, through restarts; with other arguments it raises ``IdempotencyKeyReused``. Keys are scoped to the
-        entity. ``deadline_s`` is the time in seconds after which the call ends by itself.
+        Args:
+            idempotency_key: 1 to 256 characters, scoped to the entity. Within 24 hours, a command with the same key
+                takes effect once and always gives the same reply, from any caller and across restarts. Reusing the key
+                with other arguments raises `IdempotencyKeyReused`.
+            deadline_s: Seconds after which the call fails. Defaults to `PersistenceSettings.deadline_default_s`.
+
+        Raises:
+            TypeError: An option has the wrong type.
+            ValueError: An option is out of range.
         """
         handler = self._handler
         if idempotency_key is not None and handler.kind == "query":
@@ -75,19 +81,24 @@ class Method(Generic[P, R]):
         return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s or self._deadline_s)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        """A call, which does nothing yet.
+        """Creates a call. Nothing is sent until it is awaited.
 
-        Awaited, it ends in the handler's reply or in one of the errors below ``CallError``. Raises ``TypeError`` at
-        once where the arguments do not fit.
+        Returns:
+            A coroutine that returns the handler's reply, or raises a `CallError`.
+
+        Raises:
+            TypeError: The arguments do not match the method's signature.
         """
         bound = self._handler.signature.bind(args, kwargs)
         return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s, capture.trace())
 
     def begin(self, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[R]:
-        """Sends a call on its way, for whoever does not wait for it in a coroutine. The future ends as the call does.
+        """Sends a call at once, without awaiting it.
 
-        Calls of one sender to one entity are handled in the order in which they were begun. Cancelling the future does
-        not cancel the call.
+        Calls from one sender to one entity are handled in the order in which they were begun.
+
+        Returns:
+            A future for the reply or the `CallError`. Cancelling the future does not cancel the call.
         """
         call = self(*args, **kwargs)
         assert isinstance(call, Call)
@@ -142,14 +153,21 @@ def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P
 @overload
 def command(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
 def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
-    """Declares a method as a command: it looks at state and arguments, and decides: it may ``emit`` events, ``send``
-    calls to others, and be ``remind``-ed of its own.
+    """Declares an entity method as a command.
 
-    It is a plain ``def`` and never waits; its reply leaves once its decision is durable. ``raise Rejected`` refuses the
-    command and discards what it had decided; a refusal that must record something emits and returns.
+    A command checks its arguments against the state, and may then `emit` events, `send` messages and schedule reminders
+    with `remind`. It is a plain `def` with type annotations. Its reply is sent once its effects are durable.
 
-    ``name`` is the name under which calls are stored and sent; the default is the method's. When you rename a method,
-    give its old name here, so that pending messages, reminders, idempotency keys and workflow steps stay valid.
+    Raising `Rejected` discards everything that the command has emitted or sent. To record a failure, emit an event and
+    return instead.
+
+    Args:
+        function: The method, when the decorator is used without parentheses.
+        name: The name under which calls are stored and sent. Defaults to the method's name. When you rename a method,
+            give its old name here, so that pending messages, reminders, idempotency keys and workflow steps stay valid.
+
+    Raises:
+        DeclarationError: The method is `async`, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], "command", name=name)
     return declare if function is _OMITTED else declare(function)
@@ -162,10 +180,17 @@ def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, 
 @overload
 def query(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
 def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
-    """Declares a method as a query: it reads the state, and its answer is never stale.
+    """Declares an entity method as a query, which reads the state and is never stale.
 
-    It is a plain ``def``. Emitting in it raises. The answer leaves once everything it saw is durable. ``name`` is as
-    for ``command``.
+    A query is a plain `def` with type annotations, and cannot emit events. Its reply is sent once all the events that
+    it reflects are durable.
+
+    Args:
+        function: The method, when the decorator is used without parentheses.
+        name: The name under which calls are sent and recorded, as for `command`.
+
+    Raises:
+        DeclarationError: The method is `async`, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], "query", name=name)
     return declare if function is _OMITTED else declare(function)

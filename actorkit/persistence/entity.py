@@ -135,7 +135,8 @@ class Entity:
             return True
         services, answers = self.services, self.answers
         if answers is not None and len(answers) >= services.settings.calls_max:
-            call.fail(Overloaded(f"what waits for commits of {self.pid}", limit=len(answers)))
+            what = f"the queue of calls to {self.pid} that wait for a commit"
+            call.fail(Overloaded(what, limit=len(answers), setting="PersistenceSettings.calls_max"))
             return True
         if call.handler.kind == "query":
             return self.decide(call)
@@ -158,7 +159,7 @@ class Entity:
                 self.answer_from_memory(call, *first_answer(call, recalled))
                 return True
         if not services.writer.has_room:
-            call.fail(Overloaded("the queue of the journal's writer", limit=services.writer.queued))
+            call.fail(services.writer.full())
             return True
         return self._receive(call) if call.handler is DELIVERY else self.decide(call)
 
@@ -396,7 +397,8 @@ class Entity:
             else:
                 call.fail(ending)
         elif size_bytes and self.services.answers_bytes + size_bytes > limit:
-            call.fail(Overloaded("what has been read and waits for commits, in bytes,", limit=limit))
+            what = "the buffer of query replies that wait for a commit"
+            call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.answers_max_bytes"))
         else:
             self._hold(Answer(call, reply, ending, self.sequence, size_bytes=size_bytes))
             self.release()

@@ -54,10 +54,18 @@ def added(*, default: T, name: str | None = None) -> T: ...
 @overload
 def added(*, default_factory: Callable[[], T], name: str | None = None) -> T: ...
 def added(*, default: Any = NODEFAULT, default_factory: Any = NODEFAULT, name: str | None = None) -> Any:
-    """Declares a field that earlier events do not have, and what it is for them: ``note: str = added(default="")``.
+    """Declares a field that older stored events lack: `note: str = added(default="")`.
 
-    An event's field with a plain default is refused where such events are stored, since it might be one that was
-    renamed. Works in each ``msgspec.Struct`` that stands in an event, too.
+    A new field with a plain default is rejected if older events exist, because it might be a renamed field. `added`
+    also works in a `msgspec.Struct` that is nested in an event.
+
+    Args:
+        default: The value for events that lack the field.
+        default_factory: Creates that value, for a mutable type.
+        name: The name under which the field is stored, if it differs from the attribute's.
+
+    Raises:
+        DeclarationError: Both or neither of `default` and `default_factory` were given.
     """
     if (default is NODEFAULT) == (default_factory is NODEFAULT):
         raise DeclarationError("added takes either a default or a default_factory")
@@ -99,7 +107,7 @@ class EventMeta(msgspec.StructMeta):
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field, added))
 class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
-    """Base class of events: an immutable record with declared fields, validated when it is decoded.
+    """The base class of events: immutable records with typed fields, validated when they are decoded.
 
     ::
 
@@ -111,20 +119,33 @@ class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
         class Released(Event, name="released", version=2):
             reservation: str
             units: int
+
+    `name` is the stored name, by default that of the class. Keep it when you rename the class. `version` is the schema
+    version, by default 1. Raise it when old events no longer match the class, and convert them with `upcasts`.
     """
 
     event_name: ClassVar[str]
     event_version: ClassVar[int]
     event_upcasters: ClassVar[dict[int, Upcaster]]
     event_downcaster: ClassVar[tuple[int, Upcaster] | None]
-    """The version in which it is stored for the time being, and what makes that."""
+    """The older version in which the event is currently stored, and the function that converts to it."""
 
 
 def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
-    """Declares how the stored form of ``version`` becomes that of ``version + 1``.
+    """Declares a function that converts stored events of one schema version to the next.
 
-    The function takes and returns the event's members as a dict (plain MessagePack values). It must be pure: it runs
-    on every replay. Lifting goes step by step up to the event's current version.
+    The function takes and returns the event's fields as a dict of plain MessagePack values. It runs on every replay, so
+    it must be deterministic. Upcasters are chained up to the event's current version.
+
+    Args:
+        event: The event class.
+        version: The version that the function reads. It returns `version + 1`.
+
+    Returns:
+        A decorator for the function.
+
+    Raises:
+        DeclarationError: `version` is not below the class's version, or already has an upcaster.
     """
 
     def register(function: U) -> U:
@@ -142,11 +163,22 @@ def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
 
 
 def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
-    """Declares that the event is stored in an earlier version for now, and how its members become those of it.
+    """Declares a function that stores new events in an older schema version, for a rolling upgrade.
 
-    Nodes that know no later version than that can go on reading it. So a new version comes in two releases, and no call
-    fails: the first reads it and has this function; in the second, which may start when no node runs what was before
-    the first, the function is gone. An event that would be read otherwise than it was emitted fails its command.
+    Nodes that know only the older version can then still read them. Roll out a new version in two releases. The first
+    has the upcaster and this function. The second, deployed when no older node runs, removes this function. A command
+    fails if its event would change on the way down and back up.
+
+    Args:
+        event: The event class.
+        version: The version to store. The function takes the event's fields as a dict, and returns the fields of this
+            version.
+
+    Returns:
+        A decorator for the function.
+
+    Raises:
+        DeclarationError: `version` is not below the class's version, or the class already has a downcaster.
     """
 
     def register(function: U) -> U:

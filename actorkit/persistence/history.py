@@ -27,13 +27,14 @@ S = TypeVar("S")
 
 
 class Past(msgspec.Struct, Generic[S], frozen=True):
-    """An entity as it was."""
+    """A past state of an entity, as `ActorSystem.state_at` returns it."""
 
     state: S
+    """The state."""
     version: int
-    """The sequence of the last event that the state includes; 0: none."""
+    """The number of the last event that the state includes, or 0 if there is none."""
     time_us: int
-    """The time of that event, in microseconds since 1970 UTC; 0: none."""
+    """The time of that event in microseconds since 1970 UTC, or 0 if there is none."""
 
 
 async def read_past(

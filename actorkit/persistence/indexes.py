@@ -38,24 +38,43 @@ class Index(msgspec.Struct, frozen=True):
 
 
 def by(*fields: str) -> Index:
-    """Finds entries by the value of each of these fields: ``view.find(region="eu")``."""
+    """Declares an equality index on a published value, for `view.find(region="eu")`.
+
+    Args:
+        *fields: The fields to index, each separately.
+
+    Returns:
+        An index for `published(indexes=...)`.
+    """
     return Index(fields)
 
 
 def by_range(*fields: str) -> Index:
-    """Finds entries by the range or value of each of these fields: ``view.find(price=at_most(100))``.
+    """Declares a range index on a published value, for `view.find(price=at_most(100))`. It also serves equality.
 
-    For numbers, text, bytes, times, dates and durations. Times are asked for with a zone, whichever it is, and one that
-    was published without a zone is taken for UTC; unless they are declared to have none (``Meta(tz=False)``).
+    The fields can be numbers, text, bytes, datetimes, dates and durations. Query datetimes with a time zone. A
+    published datetime without one counts as UTC, unless the field is declared as naive with `Meta(tz=False)`.
+
+    Args:
+        *fields: The fields to index, each separately.
+
+    Returns:
+        An index for `published(indexes=...)`.
     """
     return Index(fields, ordered=True)
 
 
 def by_window(start: str, end: str) -> Index:
-    """Makes an index as ``by_range`` does, which also finds quickly what overlaps: ``view.find(starts_at=before(later),
-    ends_at=after(now))``.
+    """Declares an interval index, for overlap queries: `view.find(starts_at=before(later), ends_at=after(now))`.
 
-    For times, dates and whole numbers.
+    It also serves everything that `by_range` does. The fields can be datetimes, dates or integers.
+
+    Args:
+        start: The field with the start of the interval.
+        end: The field with the end of the interval.
+
+    Returns:
+        An index for `published(indexes=...)`.
     """
     return Index((start, end), ordered=True, window=True)
 

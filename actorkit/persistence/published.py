@@ -134,15 +134,21 @@ def published(
 def published(
     function: Callable[[Any], Any] | None = None, /, *, version: int = 1, indexes: Sequence[Index] = ()
 ) -> Any:
-    """Declares a method without arguments as part of the read model.
+    """Declares an entity method whose value is replicated to the read model of every node.
 
-    Its value after every commit is what ``ActorSystem.view`` shows under the entity's id; ``None`` means: no entry. It
-    must be a pure function of ``self.state``, ``self.version`` and ``self.entity_id``, and say what it returns. A value
-    may have 64 KiB; a command after which it would be larger fails, and nothing of it is kept.
+    After each commit, `ActorSystem.view` shows the method's value under the entity's id. `None` removes the entry. The
+    method takes no arguments, has a return annotation, and depends only on `self.state`, `self.version` and
+    `self.entity_id`. A value may have up to 64 KiB. A command that would make it larger fails and has no effect.
 
-    ``version`` (1 to 65,535) is raised with each change of what is published: of two values of one state the one of the
-    higher version counts. ``indexes`` names fields of the value by which ``View.find`` finds entries without looking
-    at all of them: ``by("region")``, ``by_range("price")``, ``by_window("starts_at", "ends_at")``.
+    Args:
+        function: The method, when the decorator is used without parentheses.
+        version: From 1 to 65,535. Raise it whenever you change the method. For the same state, the value of the higher
+            version wins.
+        indexes: Indexes for `View.find`, such as `by("region")`, `by_range("price")` or `by_window("starts_at",
+            "ends_at")`.
+
+    Raises:
+        DeclarationError: The method, the version or an index is invalid.
     """
     if function is None:
         return partial(Published[Any, Any], version=version, indexes=indexes)

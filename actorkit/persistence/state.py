@@ -28,10 +28,11 @@ class _Marked(Protocol):
 
 @dataclass_transform(field_specifiers=(field,))
 class State(msgspec.Struct):
-    """Base class of states: a mutable record whose fields all have defaults, since every entity starts without events.
+    """The base class of entity states: mutable records in which every field has a default.
 
-    Each event has one method, marked with ``@applies``, that changes the state and does nothing else: no I/O, no clock,
-    no randomness, no failure for what was once accepted. It runs when the event is emitted and on every replay.
+    Write one `@applies` method for each event. It runs when the event is emitted and on every replay, so it must be
+    deterministic and only change the state. It must not do I/O, read a clock, use randomness, or reject an event that
+    was once accepted.
     """
 
     appliers: ClassVar[dict[type[Event], Apply]] = {}
@@ -57,7 +58,17 @@ class State(msgspec.Struct):
 
 
 def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E], None]]:
-    """Marks the method of a ``State`` that an event of this class is applied by."""
+    """Marks the method of a `State` that applies events of one class.
+
+    Args:
+        event: The event class.
+
+    Returns:
+        A decorator for a method that takes the event and changes the state in place.
+
+    Raises:
+        DeclarationError: The argument is not an event class.
+    """
 
     def mark(function: Callable[[S, E], None]) -> Callable[[S, E], None]:
         _check(function)

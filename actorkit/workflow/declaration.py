@@ -1,4 +1,4 @@
-"""Workflow: what ``@workflow`` makes of an async function, and the reference to one of its runs."""
+"""The `@workflow` decorator and the `Workflow` objects that it creates."""
 
 from __future__ import annotations
 
@@ -24,7 +24,13 @@ R = TypeVar("R")
 
 
 class Workflow(Generic[P, R]):
-    """A function marked with ``@workflow``; its runs are started by ``system.get(transfer, "t-17")``."""
+    """A function marked with `@workflow`. To start or reach a run, use `system.get(transfer, "t-17")`.
+
+    Attributes:
+        function: The workflow function.
+        name: The name under which runs are stored.
+        version: The version that new runs get.
+    """
 
     def __init__(
         self, function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], *, name: str = "", version: int = 1
@@ -39,22 +45,24 @@ class Workflow(Generic[P, R]):
         self.signature = Signature(function.__module__, function, visible_names(function))
         self.__doc__ = function.__doc__
         self.runs: type[RunHistory] = type(function.__name__, (RunHistory,), {"workflow": self}, name=self.name)
-        """The entities that its runs are."""
+        """The entity class that stores the runs."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
-        """Returns the beginning of a run with these arguments. Raises ``TypeError`` where they do not fit."""
+        """Serializes the arguments of a new run. Raises `TypeError` if they do not match the signature."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode(bound)
         check_size(f"what {self.name} is given", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
-        """The run of that id; for whoever ``get``s it."""
+        """Returns a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""
         pid = PersistenceId.checked(self.name, id)
         return RunReference(target, pid, self.beginning, self.signature.reply)
 
     def body(self, run: Run, arguments: bytes) -> Coroutine[Any, Any, R]:
-        """Returns the body to run. Raises ``TypeError`` where the arguments do not fit any more."""
+        """Calls the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer
+        match.
+        """
         bound = self.signature.decode_sent(arguments, b"")
         invoke = self.signature.taking_bound(self.function)
         return cast("Coroutine[Any, Any, R]", invoke(run, *bound))
@@ -70,7 +78,7 @@ def workflow(
     *, name: str = "", version: int = 1
 ) -> Callable[[Callable[Concatenate[Run, P], Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
 def workflow(function: Any = None, /, *, name: str = "", version: int = 1) -> Any:
-    """Declares work over several entities, and over time, which goes on after any crash, on any node.
+    """Declares a durable workflow: an async function that continues after a crash, on any node.
 
     ::
 
@@ -82,12 +90,24 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1) -> An
             run.commit()
             await asyncio.gather(payer.confirm(run.id), payee.confirm(run.id))
 
-    It returns its result; ``raise Rejected`` (also an entity's refusal that it does not catch), a cancellation or its
-    own timeout undo what it has done, and are its caller's refusal; any other error *holds* it, with nothing undone,
-    until the next release or ``actorkit runs retry``.
+    The function is replayed from its history, so it must be deterministic. See `Run`.
 
-    A run keeps the ``version`` that it was started with: raise it to change code that runs may be in the middle of, and
-    ask ``if run.version >= 2``. ``name`` is the name of the runs' entity type.
+    An uncaught `Rejected`, a cancellation or a timeout in the function runs the compensations, and the caller gets a
+    `Rejected`. Any other exception *holds* the run: it pauses without compensation until the next release or `actorkit
+    runs retry`.
+
+    Args:
+        function: The async function, when the decorator is used without parentheses. It takes a `Run` first. Its other
+            parameters and its result need serializable type annotations.
+        name: The name under which runs are stored. Defaults to the function's name.
+        version: The version of the code. A run keeps the version that it started with. To change code that open runs
+            may be executing, raise the version and branch on `run.version >= 2`.
+
+    Returns:
+        A `Workflow`, or a decorator that returns one.
+
+    Raises:
+        DeclarationError: The function is not async, its signature cannot be serialized, or the version is invalid.
     """
     make: Any = partial(Workflow, name=name, version=version)
     return make if function is None else make(function)

@@ -1,4 +1,4 @@
-"""RunReference: one run of a workflow, as everybody else sees it."""
+"""`RunReference`, through which other code starts, signals and observes a workflow run."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class _RunCommand:
         self._arguments = arguments
 
     def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Self:
-        """The same command with an idempotency key or its own deadline. With a key it counts once within 24 hours."""
+        """Returns the same command with an `idempotency_key` or a `deadline_s`, as for an entity's command."""
         return type(self)(self._method.options(idempotency_key=idempotency_key, deadline_s=deadline_s), self._arguments)
 
 
@@ -71,11 +71,14 @@ class SignalCommand(_RunCommand):
 
 
 class RunReference(Generic[P, R]):
-    """One run of a workflow. The id is the idempotency: the same id and arguments are the same run.
+    """A reference to one workflow run, as `system.get(transfer, "t-17")` returns it.
 
-    ``await system.get(transfer, "t-17")("ann", "bob", 30)`` starts it and waits for its result, however long that
-    takes: for a shorter time under ``asyncio.timeout``, which does not end the run. The other methods make calls, which
-    entities may ``send``.
+    The id is the run's idempotency key: starting the same id with the same arguments again does not create a second
+    run.
+
+    `await system.get(transfer, "t-17")("ann", "bob", 30)` starts the run and waits for its result, without a time
+    limit. To stop waiting earlier, use `asyncio.timeout`, which does not end the run. An entity cannot wait, but it can
+    `send` calls such as `start` and `signal`.
     """
 
     __slots__ = ("_beginning", "_pid", "_reply", "_target")
@@ -89,24 +92,45 @@ class RunReference(Generic[P, R]):
         self._reply = reply
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Starts the run, unless it has begun, and waits for its result.
+        """Starts the run if it has not started, and waits for its result.
 
-        Raises ``TypeError`` at once where the arguments do not fit, ``Rejected`` where the run is refused or has begun
-        with others, and other errors below ``CallError`` where it is not known whether it has begun: the same again.
+        Args:
+            *args: The workflow function's arguments, without the `Run`.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            The workflow function's result.
+
+        Raises:
+            TypeError: The arguments do not match the signature.
+            Rejected: The run was rejected or cancelled, or was started with other arguments.
+            CallError: The start could not be confirmed. It is safe to repeat the call.
         """
         start = self.start(*args, **kwargs)
         return self._result(start)
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, bool]:
-        """Starts the run, unless it has begun: durable once this has returned. True: it has ended already."""
+        """Starts the run if it has not started, without waiting for its result. The start is durable on return.
+
+        Args:
+            *args: The workflow function's arguments, without the `Run`.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            Whether the run has already finished.
+
+        Raises:
+            TypeError: The arguments do not match the signature.
+            Rejected: The run was started with other arguments.
+        """
         return self._call("start", self._beginning(*args, **kwargs))
 
     @property
     def replace(self) -> RunCommand[P]:
-        """``replace(*args)`` begins the run anew with these arguments, as for a new question in the same conversation.
+        """`replace(*args, **kwargs)` restarts the run with new arguments, such as a new question in a conversation.
 
-        A run that is under way is cancelled and compensated first; one that has committed ends first. Once this has
-        returned, ``result``, ``signal`` and ``cancel`` refer to the new run.
+        A run in progress is cancelled and compensated first. A run that has committed finishes first. After the call
+        returns, `result`, `signal` and `cancel` refer to the new run.
         """
         beginning: Callable[..., Beginning] = self._beginning
 
@@ -116,25 +140,39 @@ class RunReference(Generic[P, R]):
         return RunCommand(self._method("replace"), arguments)
 
     def result(self) -> Coroutine[Any, Any, R]:
-        """Waits until the run has ended. Raises its refusal, and ``Rejected`` where it was never started."""
+        """Waits until the run has finished.
+
+        Returns:
+            The workflow function's result.
+
+        Raises:
+            Rejected: The run was rejected or cancelled, or was never started.
+        """
         return self._result(None)
 
     @property
     def signal(self) -> SignalCommand:
-        """``signal(value, about=None)`` sends a value that the run takes, now or later, by ``run.wait(type(value))``.
+        """`signal(value, about=None)` sends a value that the run receives, now or later, with `run.wait(type(value))`.
 
-        ``about`` is what the sender has decided on: where the run waits for a decision about something else by now, the
-        signal is refused. Raises ``Rejected`` where the run has ended.
+        `about` is the subject of the sender's decision. If the run now waits for a decision about a different value,
+        the signal is rejected. The call also raises `Rejected` if the run has finished.
         """
         return SignalCommand(self._method("signal"), _signal_arguments)
 
     def parts(self, *, after: int = -1) -> AsyncIterator[Part]:
-        """Yields what the run has published after that offset, and what it publishes, until it has ended.
+        """Streams the output that the run publishes, until the run has finished. Waits for a run that has not started.
 
-        Waits for a run that has not started.
+        A part replaces all earlier parts from its offset on. This happens when an interrupted step runs again and
+        publishes different output.
 
-        A part takes the place of all earlier ones from its offset on: so a step that was interrupted, and says
-        something else now, is heard right. After a lost connection, go on with the last offset that has come.
+        Args:
+            after: Yield only parts after this offset. To resume after a lost connection, pass the last offset received.
+
+        Returns:
+            An async iterator of the stored parts, followed by the new ones.
+
+        Raises:
+            TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Listener):
             raise TypeError(f"{self!r} is listened to outside of entities and workflows")
@@ -142,33 +180,53 @@ class RunReference(Generic[P, R]):
 
     @property
     def cancel(self) -> RunCommand[[]]:
-        """``cancel()`` cancels the run and compensates its steps. Raises ``Rejected`` if it has ended or committed.
+        """`cancel()` cancels the run and compensates its steps. It raises `Rejected` if the run has finished or
+        committed.
 
-        A run that a defect holds stays held, and is cancelled once its code lets it go on.
+        A held run stays held, and is cancelled once its code is fixed.
         """
         return RunCommand(self._method("cancel"), tuple)
 
     def terminate(self, reason: str = "") -> Coroutine[Any, Any, list[str]]:
-        """Ends the run at once, in any phase, without running its code. Its result is ``RunTerminated``.
+        """Ends the run at once, in any phase, without running its code. Callers that wait get `RunTerminated`.
 
-        Returns the compensations that were left undone, newest first, as ``refund for charge#1``. If there are any, the
-        run is ``stuck``. Running steps are cancelled; child runs go on. Raises ``Rejected`` if the run has ended.
+        Running steps are cancelled. Child runs continue.
+
+        Args:
+            reason: Stored with the run, and included in the error.
+
+        Returns:
+            The compensations that were not run, newest first, such as `refund for charge#1`. If there are any, the run
+            ends in the phase `stuck`.
+
+        Raises:
+            Rejected: The run has already finished.
         """
         return self._call("terminate", storable(reason))
 
     async def rewind(self, step: str, *, force: bool = False) -> list[str]:
-        """Takes a held run back to the point before a step, and lets it go on. Returns the dropped steps.
+        """Rewinds a held run to the point before a step, and resumes it.
 
-        ``step`` is ``charge#2``, or ``charge`` or ``Wallet.hold`` for the last step of that name. Its outcome and all
-        later ones are dropped, and signals among them are pending again. Raises ``Rejected`` if the run is not held or
-        has committed since; and, without ``force``, if entity commands or steps with a compensation would be dropped.
+        The outcomes of that step and all later ones are dropped. Signals among them become pending again.
+
+        Args:
+            step: A numbered step such as `charge#2`, or a name such as `charge` or `Wallet.hold` for the last step with
+                that name.
+            force: Also drop entity commands and steps that have a compensation.
+
+        Returns:
+            The dropped steps.
+
+        Raises:
+            Rejected: The run is not held, it has committed after that step, or `force` is needed.
+            TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Rewinder):
             raise TypeError(f"{self!r} is rewound outside of entities and workflows")
         return await self._target.rewind(self._pid, step, force=force)
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
-        """Asks for the run's phase, its current step with attempt and last error, and what it waits for."""
+        """Returns the run's phase, its current step with the attempt and the last error, and what it waits for."""
         return self._call("status")
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:

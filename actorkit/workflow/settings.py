@@ -13,11 +13,12 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings for running workflows on this node."""
 
     runs_max: int = 10_000
-    """Runs under way here at the same time; others wait in the journal. About 20 KiB each. Runs that only wait for a
-    signal, a far time or other runs do not count."""
+    """The maximum number of runs that execute concurrently on this node, at about 20 KiB each. Further runs wait in the
+    journal. Runs that only wait for a signal, a distant time or other runs do not count.
+    """
 
     functions_max: int = 1_000
-    """Functions marked with ``@step`` that run here at the same time; others wait."""
+    """The maximum number of `@step` functions that execute concurrently on this node. Further ones wait."""
 
     threads_max: int = 32
     """Plain ``def`` steps that run on this node at the same time, each in a thread. Further ones wait, and do not count
@@ -27,22 +28,23 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How long a stopping system waits for its running ``def`` steps, and then for each dependency to close."""
 
     call_deadline_s: float = 10.0
-    """The wait for an entity's answer, after which the step calls it again under the same key."""
+    """How long a step waits for an entity's reply before it calls again with the same idempotency key."""
 
     retry_first_s: float = 0.02
-    """A step that has failed is begun again after this time, which doubles each time."""
+    """The wait before the first retry of a failed step. It doubles with each failure."""
 
     retry_max_s: float = 30.0
-    """The most that passes between two attempts."""
+    """The longest wait between two attempts of a step."""
 
     linger_s: float = 5.0
-    """A run that waits for a time further away than this leaves memory until then. A run that waits for other
-    runs leaves memory after this time for each of them."""
+    """A run that sleeps for longer than this is passivated until it is due. A run that waits for other runs is
+    passivated after this time for each of them.
+    """
 
     outcomes_max: int = 100_000
-    """Outcomes in the history of one run: with more of them it is held. Each is told again when the run is taken up
-    after an interruption, at about 20 µs; ``run.again`` begins a new history. Retrying a run that is held for its
-    length allows as many outcomes again."""
+    """The maximum number of recorded outcomes in one run's history. A run that exceeds it is held, and retrying the run
+    allows as many again. Replaying an outcome takes about 20 µs. `run.again` starts a new history.
+    """
 
     def __post_init__(self) -> None:
         if self.threads_max < 1:

@@ -235,7 +235,7 @@ async def test_a_taken_port_for_other_nodes(tmp_path: Path) -> None:
         ended = await run("node", "--http", "127.0.0.1:0", "--remoting", address, cwd=tmp_path)
     assert ended.status != 0
     (line,) = ended.err.splitlines()
-    assert f"{address} cannot be listened on for other nodes" in line
+    assert f"{address} for other nodes" in line
     assert "in use" in line
 
 

@@ -64,7 +64,7 @@ def test_a_drained_node_hands_its_shards_to_another(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("source", "module", "status", "expected"),
     [
-        ("", "nowhere.domain", 1, "there is no module nowhere in "),
+        ("", "nowhere.domain", 1, "no module nowhere in "),
         ("", "shop.domain:Item", 2, "without a class or a colon"),
         ("import not_installed", "broken_a", 1, "No module named 'not_installed'"),
         ("x = 1\n1 / 0", "broken_b", 1, 'broken_b.py", line 2'),
@@ -91,7 +91,7 @@ def test_a_module_that_cannot_be_imported_is_named_with_the_cause(
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["shop", *JOURNAL], "no entity class or workflow is defined in shop"),
+        (["shop", *JOURNAL], "entity class or workflow is defined in shop"),
         (["shop.domain", "again", *JOURNAL], "have the name checkout, shop-item"),
         (["shop.domain", "--journal", "shop.db"], "sqlite:///relative.db"),
         (["shop.domain", "--listen", "TAKEN", *JOURNAL], "Address already in use"),

@@ -162,7 +162,7 @@ async def test_a_standby_can_be_required_through_pgbouncer():
             await take_shards(journal, [0], owner="me")
             assert await journal.append([some_append(0)]) == [Appended(1)]
             required = await cli("journal", "require", "--standby", url)
-            assert "synchronous standbys connected: 1" in required.output
+            assert "standbys connected: 1" in required.output
             for n in (1, 2):
                 assert await journal.append([some_append(n)]) == [Appended(n + 1)]
 

@@ -529,7 +529,7 @@ async def test_the_state_at_any_version_and_time_while_the_live_entity_goes_on(n
 @pytest.mark.parametrize("how", [{}, {"version": 1, "time_us": 1}, {"version": -1}])
 async def test_the_past_needs_either_a_version_or_a_time(nodes: Nodes, how: dict[str, int]) -> None:
     system = await nodes.start()
-    with pytest.raises(ValueError, match="either a version"):
+    with pytest.raises(ValueError, match="exactly one of"):
         await system.state_at(Account, "a", **how)
 
 

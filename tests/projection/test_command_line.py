@@ -37,7 +37,7 @@ async def test_projections_run_and_are_watched_apart(tmp_path: Path) -> None:
         assert b"follow" in await running.stdout.readline()
         for name in ("order_history", "sales"):
             out, _ = await (await begin("wait", name)).communicate()
-            assert out == f"{name} 1 has everything\n".encode()
+            assert out == f"{name} 1 has caught up.\n".encode()
         watching = await begin("verify", table, "--every", "0.1", "--metrics", f"127.0.0.1:{port}")
 
         async def is_right() -> bool:

@@ -310,10 +310,10 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
             )
 
         await until(is_right)
-        assert "1 are left out" in (await told("dead-letters", "drop", "--all")).output
+        assert "1 marked to be dropped" in (await told("dead-letters", "drop", "--all")).output
         assert "paused" in (await told("projection", "pause", "occupancy")).output
         assert re.search(r"occupancy\W+1\W+paused", (await told("projection", "list")).output)
-        assert "there is no projection nothing" in (await told("projection", "resume", "nothing")).output
+        assert "no projection nothing" in (await told("projection", "resume", "nothing")).output
 
 
 async def _listed(told: Callable[..., Any]) -> bool:

@@ -38,7 +38,7 @@ async def urls(tmp_path):
 
 async def test_lag_counts_the_records_that_the_replica_lacks(urls):
     primary, replica = urls
-    assert (await cli("journal", "lag", primary, replica, "--max-s", "0")).output == "the replica has every record\n"
+    assert (await cli("journal", "lag", primary, replica, "--max-s", "0")).output == "The replica has every record.\n"
     await deposit(primary, ann=3)
     await deposit(primary, ann=4)
     shown = json.loads((await cli("journal", "lag", primary, replica, "--json")).stdout)
@@ -55,7 +55,7 @@ async def test_lag_counts_the_records_that_the_replica_lacks(urls):
 
 async def test_diff_exports_the_lost_events_and_rejections(urls):
     old, new = urls
-    assert (await cli("journal", "diff", old, new)).output == "no record was lost\n"
+    assert (await cli("journal", "diff", old, new)).output == "No record was lost.\n"
     await deposit(old, ann=3)
     async with ActorSystem(old) as system:
         with pytest.raises(NotEnoughMoney):

@@ -78,7 +78,7 @@ def metrics(system):
 async def test_sqlite_cannot_require_a_standby(tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     await succeeds("init", url)
-    assert "only a journal in PostgreSQL" in await fails("require", "--standby", url)
+    assert "postgresql://" in await fails("require", "--standby", url)
     assert (await cli("journal", "require", url)).exit_code == 2
 
 
@@ -96,7 +96,7 @@ async def test_a_running_node_stops_without_a_standby_says_why_and_resumes(pair,
         assert metrics(system) == [0, 0]
 
         for _ in range(2):
-            assert "synchronous standbys connected: 1" in await succeeds("require", "--standby", url)
+            assert "standbys connected: 1" in await succeeds("require", "--standby", url)
         await until(lambda: metrics(system) == [1, 1] and system.ready is None)
         assert await until(lambda: deposited("second")) == 2
 
@@ -115,7 +115,7 @@ async def test_a_running_node_stops_without_a_standby_says_why_and_resumes(pair,
             assert "is connected" in await fails("check", url)
             assert "empty that setting" in await fails("require", "--no-standby", url)
             await pair.name_standbys("")
-            assert "no standby is required" in await succeeds("require", "--no-standby", url)
+            assert "No standby is required" in await succeeds("require", "--no-standby", url)
             assert await until(lambda: deposited("fourth")) == 4
             await until(lambda: metrics(system) == [0, 0] and system.ready is None)
 

@@ -123,11 +123,11 @@ async def test_held_runs_are_listed_tried_again_and_cancelled_from_the_command_l
         held = await command("--held")
         assert "KeyError: 1" in held
         assert "patient" not in held
-        assert "1 to be tried again" in await command("retry", "broken/b1")
+        assert "1 queued for retry" in await command("retry", "broken/b1")
         cancelled = await command("cancel", "patient/p", "patient/q")
         assert cancelled.startswith("1 ")
         assert "1 cancelled" in cancelled
-        assert "patient/q: there is no run of this id" in cancelled
+        assert "patient/q: There is no run of this id" in cancelled
         with pytest.raises(Rejected, match="cancelled"):
             await systems[1].get(patient, "p").result()
         assert "patient/p" in await command("--failed")

@@ -135,7 +135,7 @@ async def test_the_command_line_filters_by_every_phase(tmp_path):
         shown = (await runs(*arguments)).stdout
         assert "sold out" in shown
         assert "\x1b" not in shown
-    assert "these have some: listed, listed-too" in (await runs("--workflow", "lost")).stderr
+    assert ": listed, listed-too" in (await runs("--workflow", "lost")).stderr
     for arguments in (["--phase", "failed"], ["--older", "nan"], ["--older", "-1"], ["cancel", "listed/"]):
         assert (await runs(*arguments)).exit_code == 2
 

@@ -36,7 +36,7 @@ async def test_terminate_ends_a_run_without_its_code_and_lists_the_compensations
     [row] = await system.store.read_runs("operators-trip", "stuck", limit=9)
     assert "act#1 could not be undone: take_back did not run" in row.why
     assert system.runner.under_way == 0
-    with pytest.raises(Rejected, match="it has ended"):
+    with pytest.raises(Rejected, match="stuck"):
         await run.terminate()
 
 

@@ -75,8 +75,8 @@ async def test_a_refused_run_is_found_by_its_step_and_has_a_history_that_one_can
         history = await actorkit("history", "parcel/p")
         assert "arguments={'other': 'o-1'}" in history.stdout
         assert "{'step': 'pack', 'refusal': 'too heavy'}" in history.stdout
-        assert "without the state" not in history.output
+        assert "without states" not in history.output
         retried = await actorkit("runs", "retry", "parcel/p", "parcel/none")
         assert retried.exit_code == 1
-        assert "parcel/p: it has ended" in retried.output
-        assert "parcel/none: there is no run" in retried.output
+        assert "parcel/p: The run has already finished" in retried.output
+        assert "parcel/none: There is no run" in retried.output

@@ -1,0 +1,90 @@
+"""Options for the same thing have the same name in every command, and the former spellings still work."""
+
+from datetime import timedelta
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from actorkit.cli.main import main
+from actorkit.cli.options import Duration
+
+PLACES = ["--journal", "sqlite:///j.db", "--database", "sqlite:///d.db"]
+
+
+def parsed(path, arguments):
+    command = main
+    for name in path.split():
+        command = command.commands[name]
+    return command.make_context(path, arguments).params
+
+
+def commands(command=main, path="actorkit"):
+    yield path, command
+    for name, below in getattr(command, "commands", {}).items():
+        yield from commands(below, f"{path} {name}")
+
+
+@pytest.mark.parametrize(
+    ("path", "arguments", "standard", "former"),
+    [
+        ("drain", ["n1"], "--timeout-s", "--within-s"),
+        ("projection verify", ["a:B", *PLACES], "--every-s", "--every"),
+        ("projection verify", ["a:B", *PLACES], "--delay-s", "--delay"),
+        ("projection verify", ["a:B", *PLACES], "--lag-max-s", "--lag-max"),
+        ("journal lag", ["a", "b"], "--lag-max-s", "--max-s"),
+    ],
+)
+def test_a_former_spelling_means_the_same(path, arguments, standard, former):
+    assert parsed(path, [*arguments, standard, "7"]) == parsed(path, [*arguments, former, "7"])
+    assert parsed(path, [*arguments, standard, "7"]) != parsed(path, [*arguments])
+
+
+@pytest.mark.parametrize(
+    ("name", "rest"),
+    [
+        ("init", ["--shards", "4"]),
+        ("backup", ["copy.db"]),
+        ("restore", ["copy.db"]),
+        ("drop-snapshots", ["pool"]),
+        ("forget", ["pool", "Reserved"]),
+        ("require", ["--standby"]),
+    ],
+)
+def test_a_journal_argument_can_be_given_as_an_option(name, rest):
+    url = "sqlite:///j.db"
+    expected = parsed(f"journal {name}", [url, *rest])
+    assert expected["url"] == url
+    for given in (["--journal", url, *rest], [*rest, "--journal", url], [*rest, f"--journal={url}"]):
+        assert parsed(f"journal {name}", given) == expected
+
+
+def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):
+    seen = []
+    monkeypatch.setattr("actorkit.cli.runs.with_journal", lambda url, work: seen.append(work.args[0].older_h))
+    for given in (["--older-than", "90m"], ["--older", "1.5"]):
+        assert CliRunner().invoke(main, ["runs", "--journal", "x", *given]).exit_code == 0
+    assert seen == [1.5, 1.5]
+    assert CliRunner().invoke(main, ["runs", "--journal", "x", "--older", "1", "--older-than", "1h"]).exit_code == 2
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("15m", 900), ("1.5H", 5400), (" 30 d", 30 * 86_400)])
+def test_a_duration_has_a_unit(text, seconds):
+    assert Duration().convert(text, None, None) == timedelta(seconds=seconds)
+
+
+@pytest.mark.parametrize("text", ["", "12", "-1h", "nanh", "1w", "9" * 400 + "d"])
+def test_anything_else_is_not_a_duration(text):
+    with pytest.raises(click.BadParameter):
+        Duration().convert(text, None, None)
+
+
+def test_every_command_and_option_has_help():
+    missing = [path for path, command in commands() if not command.help]
+    missing += [
+        f"{path} {option.opts[0]}"
+        for path, command in commands()
+        for option in command.params
+        if isinstance(option, click.Option) and not option.help
+    ]
+    assert missing == []
