@@ -11,9 +11,9 @@ from rattler import Channel, Subdir, VirtualPackage, install, solve
 
 __all__ = ["directory_of"]
 
-_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "etcd": ">=3.4"}
+_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
-_ON_DEMAND = {"etcd", "python"}
+_ON_DEMAND = {"etcd", "python", "seaweedfs"}
 """Only `long` tests need these, and install them when they do."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["PostgresSettings", "SqliteSettings", "WriterSettings"]
+__all__ = ["ArchiveSettings", "PostgresSettings", "SqliteSettings", "WriterSettings"]
 
 
 class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,6 +32,21 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     close_timeout_s: float = 5.0
     """How long closing waits for queued appends before it abandons them."""
+
+
+class ArchiveSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits on one process's reads from a journal's archive. They are separate from the limits on the database."""
+
+    reads_max: int = 8
+    """The number of reads from the archive that run at once. More speeds up a slow archive, and leaves less processor
+    time for commands.
+    """
+    waiting_max: int = 2_000
+    """The number of reads that may wait for their turn. Further ones fail with `JournalUnavailable`."""
+    timeout_s: float = 30.0
+    """The time limit for reading or writing one segment, including retries."""
+    cache_max_bytes: int = 64 << 20
+    """The approximate memory for caching archived records."""
 
 
 class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,6 +91,8 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     roughly doubles the throughput and costs about 30 MiB. Use 0 to start the process at once, and `None` never to start
     it.
     """
+    archive: ArchiveSettings = ArchiveSettings()
+    """The limits on reads from the archive."""
 
 
 class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -109,3 +126,5 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The number of streams whose row ids are cached, at about 250 bytes each. Any other stream costs one look-up per
     commit.
     """
+    archive: ArchiveSettings = ArchiveSettings()
+    """The limits on reads from the archive."""

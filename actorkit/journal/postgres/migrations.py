@@ -135,10 +135,34 @@ END $$;
 """See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
 type until the records before the origin are removed. Each role gets the privileges that it has on ``record``."""
 
+_ARCHIVE: Final = """
+CREATE TABLE archive(id integer PRIMARY KEY, location text NOT NULL);
+CREATE TABLE segment(
+    shard integer, first bigint NOT NULL, last bigint, name text NOT NULL, size_bytes bigint NOT NULL,
+    summary bytea NOT NULL, PRIMARY KEY (shard, last), UNIQUE (shard, first));
+CREATE TABLE archived(
+    stream bigint REFERENCES stream ON DELETE CASCADE, segment bigint, shard integer NOT NULL,
+    last_sequence bigint NOT NULL, keyed_us bigint, start bigint NOT NULL, size_bytes bigint NOT NULL,
+    checksum bigint NOT NULL, keys bytea NOT NULL, PRIMARY KEY (stream, segment));
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
+        WHERE oid = 'record'::regclass AND grantee <> relowner
+    LOOP
+        EXECUTE format('GRANT %s ON archive, segment, archived TO %s', granted.privilege_type,
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
+    END LOOP;
+END $$;
+"""
+"""See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
     _REMOVAL,
+    _ARCHIVE,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.

@@ -13,11 +13,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
+from actorkit.journal.archive.index import without_mark
+from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
-from actorkit.journal.postgres import events, forms, inbox, members, outbox, removal, runs, snapshots, standby
+from actorkit.journal.positions import POSITION_BITS, log_ranges
+from actorkit.journal.postgres import archive, events, forms, inbox, members, outbox, removal, runs, snapshots, standby
 from actorkit.journal.postgres import rows as postgres_rows
 from actorkit.journal.postgres.address import check_schema_name, parse_address
 from actorkit.journal.postgres.advertising import LOOPBACK, local_host
@@ -102,6 +104,7 @@ class PostgresJournal:
         self._pool = self._new_pool()
         self._pool.is_closed = True
         self._rest = self._browsing = self._members = self._leases = self._appends = self._connections(1)
+        self.archive = self._new_archive()
         self._appender: PostgresAppender | None = None
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
@@ -116,6 +119,9 @@ class PostgresJournal:
 
     def _connections(self, most: int, *, urgent: bool = False) -> Connections:
         return Connections(self._pool, self._settings, most=most, urgent=urgent)
+
+    def _new_archive(self) -> ArchiveReader:
+        return ArchiveReader(self, archive.PostgresArchiveIndex(self._rest), self._settings.archive)
 
     def _setup(self, connection: Connection) -> Setup:
         return Setup(connection, self._address.place, self._schema)
@@ -145,6 +151,7 @@ class PostgresJournal:
         # An acquisition may wait for appends, and a heartbeat must not wait for it.
         self._appends, self._leases = self._connections(1, urgent=True), self._connections(1, urgent=True)
         self._members = self._connections(2, urgent=True)
+        self.archive = self._new_archive()
         self._appender = PostgresAppender(self._appends, shards=self.shards, settings=self._settings)
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
@@ -227,35 +234,39 @@ class PostgresJournal:
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         rows = await self._rest.read(events.READ_STREAM, _bytes(stream), max(after, 0), max(limit, 0))
-        return [events.recorded(row) for row in rows]
+        return await self.archive.stream([events.recorded(row) for row in rows], stream, after, limit)
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         arguments = _bytes(stream), max(after, 0), max(limit, 0), self._settings.replay_max_bytes
-        return events.events_of(await self._rest.read(events.READ_EVENTS, *arguments))
+        page = events.events_of(await self._rest.read(events.READ_EVENTS, *arguments))
+        return await self.archive.events(page, stream, after, limit)
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        start = shard << POSITION_BITS
-        rows = await self._rest.read(events.READ_LOG, start + max(after, 0), start + POSITION_MASK, max(limit, 0))
-        return [events.recorded(row) for row in rows]
+        return await self.archive.log(shard, after, limit)
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items()) if ends[0] < ends[1]]
         first = [start + max(after, 0) for start, after, _ in wanted]
         last = [start + until for start, _, until in wanted]
-        return [events.recorded(row) for row in await self._rest.read(events.READ_LOGS, first, last)]
+        rows = await self._rest.read(events.READ_LOGS, first, last)
+        return await self.archive.logs([events.recorded(row) for row in rows], ranges)
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
-        rows = await self._rest.read(events.FIND_KEY, _bytes(stream), since_us, _bytes(key))
-        return events.recorded(rows[0]) if rows else None
+        rows, archived = without_mark(await self._rest.read(archive.FIND_KEY, _bytes(stream), since_us, _bytes(key)))
+        found = events.recorded(rows[0]) if rows else None
+        return await self.archive.key(found, stream, key, since_us) if archived else found
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
-        rows = await self._rest.read(events.RECENT_KEYS, _bytes(stream), since_us, max(limit, 0))
-        return [events.recorded(row) for row in rows]
+        rows, archived = without_mark(
+            await self._rest.read(archive.RECENT_KEYS, _bytes(stream), since_us, max(limit, 0))
+        )
+        found = [events.recorded(row) for row in rows]
+        return await self.archive.recent_keys(found, stream, since_us, limit) if archived else found
 
     async def count_keys(self, stream: str, *, since_us: int) -> int:
-        rows = await self._rest.read(events.COUNT_KEYS, _bytes(stream), since_us)
-        count: int = rows[0][0]
-        return count
+        rows, archived = without_mark(await self._rest.read(archive.COUNT_KEYS, _bytes(stream), since_us))
+        found: int = rows[0][0] if rows else 0
+        return await self.archive.count_keys(found, stream, since_us) if archived else found
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
         first, end = _range_of(type)
@@ -265,7 +276,7 @@ class PostgresJournal:
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         names = [_bytes(stream) for stream in streams]
         rows = await self._rest.read(events.READ_STARTS, names, max(limit, 0), STARTS_MAX_BYTES)
-        return events.starts_of(len(streams), rows)
+        return self.archive.starts(events.starts_of(len(streams), rows))
 
     # --------------------------------------------------------------------------------------- messages and reminders
 
@@ -457,7 +468,7 @@ class PostgresJournal:
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
         rows = await self._rest.read(removal.READ_OUTCOMES, _bytes(stream), after, before, limit)
-        return [events.recorded(row) for row in rows]
+        return await self.archive.outcomes([events.recorded(row) for row in rows], stream, after, before, limit)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         return [row[0] for row in await self._rest.write(removal.REMOVE, *removal.arguments_of(removals))]

@@ -134,6 +134,22 @@ class WriterConnection:
             self._weigh = pages
         return result
 
+    def vacuum(self) -> None:
+        """Rewrites the file without its free pages, in one transaction."""
+        db = self._db
+        if db is None:
+            raise JournalUnavailable(f"{self._file}: the journal is not open")
+        try:
+            # VACUUM builds a temporary copy of the whole database.
+            db.execute("PRAGMA temp_store=FILE")
+            try:
+                db.execute("VACUUM")
+            finally:
+                db.execute("PRAGMA temp_store=MEMORY")
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        except sqlite3.Error as error:
+            raise self._failure(write_error(error, self._file, written=False)) from error
+
     def _check_files(self) -> None:
         """Raises ``JournalFailed`` where the file, or its log, has been deleted or replaced: what is written goes into
         what nobody will ever open again."""

@@ -178,9 +178,23 @@ _REMOVAL: Final = (
 """See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
 type until the records before the origin are removed."""
 
+_ARCHIVE: Final = (
+    "CREATE TABLE archive(id INTEGER PRIMARY KEY, location TEXT NOT NULL)",
+    """CREATE TABLE segment(
+        shard INTEGER NOT NULL, first INTEGER NOT NULL, last INTEGER NOT NULL, name TEXT NOT NULL,
+        size_bytes INTEGER NOT NULL, summary BLOB NOT NULL, PRIMARY KEY(shard, last)) WITHOUT ROWID""",
+    """CREATE TABLE archived(
+        stream INTEGER NOT NULL, segment INTEGER NOT NULL, shard INTEGER NOT NULL, last_sequence INTEGER NOT NULL,
+        keyed_us INTEGER, start INTEGER NOT NULL, size_bytes INTEGER NOT NULL, checksum INTEGER NOT NULL,
+        keys BLOB NOT NULL, PRIMARY KEY(stream, segment)) WITHOUT ROWID""",
+    "CREATE TRIGGER stream_removed AFTER DELETE ON stream BEGIN DELETE FROM archived WHERE stream = OLD.id; END",
+)
+"""See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
+
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
+    _ARCHIVE,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

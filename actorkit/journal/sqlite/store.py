@@ -21,9 +21,11 @@ from urllib.parse import quote
 import aiosqlite
 
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
+from actorkit.journal.archive.index import without_mark
+from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.positions import POSITION_BITS, log_ranges
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -47,7 +49,7 @@ from actorkit.journal.protocols import (
 )
 from actorkit.journal.removal import Gap, PendingOrigin, Removal
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite import due, events, features, forms, members, outbox, removal, rows, snapshots
+from actorkit.journal.sqlite import archive, due, events, features, forms, members, outbox, removal, rows, snapshots
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.browsing import SqliteBrowser
 from actorkit.journal.sqlite.errors import read_error
@@ -98,6 +100,7 @@ class SqliteJournal:
         self._helper = AppendHelper(str(self._file), settings)
         self._snapshots: _SnapshotGroup | None = None
         self._snapshots_lock = asyncio.Lock()
+        self.archive = self._new_archive()
         self._features = FeatureMarker(self, self._mark)
 
     @property
@@ -122,6 +125,7 @@ class SqliteJournal:
             check_finished(str(self._file), self.generation, copy_of)
             self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
             writer.connection.on_rollback(self._appender.forget)
+            self.archive = self._new_archive()
             self._reader = await self._connect_reader()
             await self._helper.open(writer.connection.failed_elsewhere)
         except BaseException:
@@ -188,6 +192,9 @@ class SqliteJournal:
                 if writer is not None:
                     await writer.close()
 
+    def _new_archive(self) -> ArchiveReader:
+        return ArchiveReader(self, archive.SqliteArchiveIndex(self._read, self._open_writer), self._settings.archive)
+
     def _open_writer(self) -> SqliteWriter:
         if self._writer is None:
             raise JournalUnavailable(f"{self._file}: the journal is not open")
@@ -234,16 +241,15 @@ class SqliteJournal:
         return await self._open_writer().run(lambda db: appender.append(db, batch), pages=lambda: appender.pages)
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
-        return list(starmap(Recorded, await self._read(events.READ_STREAM, (stream, after, max(limit, 0)))))
+        rows = await self._read(events.READ_STREAM, (stream, after, max(limit, 0)))
+        return await self.archive.stream(list(starmap(Recorded, rows)), stream, after, limit)
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         rows = await self._read(events.READ_EVENTS, (stream, after, max(limit, 0), self._settings.replay_max_bytes))
-        return events.page_of(stream, rows)
+        return await self.archive.events(events.page_of(stream, rows), stream, after, limit)
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        start = shard << POSITION_BITS
-        rows = await self._read(events.READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
-        return [Recorded(*row) for row in rows]
+        return await self.archive.log(shard, after, limit)
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
@@ -255,18 +261,22 @@ class SqliteJournal:
             # Some are large, or not there yet.
             for _, statement, parameters in look_up(events.READ_LARGE, keys):
                 records += starmap(Recorded, await self._read(statement, tuple(parameters)))
-        return sorted(records, key=attrgetter("shard", "position"))
+        return await self.archive.logs(sorted(records, key=attrgetter("shard", "position")), ranges)
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
-        rows = await self._read(events.FIND_KEY, (stream, since_us, key))
-        return Recorded(*rows[0]) if rows else None
+        rows, archived = without_mark(await self._read(archive.FIND_KEY, (stream, since_us, key)))
+        found = Recorded(*rows[0]) if rows else None
+        return await self.archive.key(found, stream, key, since_us) if archived else found
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
-        return [Recorded(*row) for row in await self._read(events.RECENT_KEYS, (stream, since_us, limit))]
+        rows, archived = without_mark(await self._read(archive.RECENT_KEYS, (stream, since_us, limit)))
+        found = [Recorded(*row) for row in rows]
+        return await self.archive.recent_keys(found, stream, since_us, limit) if archived else found
 
     async def count_keys(self, stream: str, *, since_us: int) -> int:
-        rows = await self._read(events.COUNT_KEYS, (stream, since_us))
-        return rows[0][0] if rows else 0
+        rows, archived = without_mark(await self._read(archive.COUNT_KEYS, (stream, since_us)))
+        found: int = rows[0][0] if rows else 0
+        return await self.archive.count_keys(found, stream, since_us) if archived else found
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
         # "0" is the character after "/", so this is the range of all names that begin with "type/".
@@ -281,7 +291,7 @@ class SqliteJournal:
             some, size = events.starts_of(streams[first:], rows)
             starts += some
             left_bytes -= size
-        return starts
+        return self.archive.starts(starts)
 
     # --------------------------------------------------------------------------------------- messages and reminders
 
@@ -439,7 +449,8 @@ class SqliteJournal:
         return list(starmap(PendingOrigin, await self._read(removal.READ_ORIGINS, (type, until_us, *after, limit))))
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        return list(starmap(Recorded, await self._read(removal.READ_OUTCOMES, (stream, after, before, limit))))
+        rows = await self._read(removal.READ_OUTCOMES, (stream, after, before, limit))
+        return await self.archive.outcomes(list(starmap(Recorded, rows)), stream, after, before, limit)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         pages = sum(8 + 4 * (gap.last - gap.first + 1) for each in removals for gap in each.gaps)

@@ -92,6 +92,10 @@ class SqliteWriter:
         """
         return self._submit(lambda: self.connection.transaction(body, pages))
 
+    def vacuum(self) -> Awaitable[None]:
+        """Rewrites the file without its free pages. All other writers wait meanwhile."""
+        return self._submit(self.connection.vacuum)
+
     async def close(self) -> None:
         """Takes the lock, checkpoints and closes; gives up after the busy timeout."""
         try:

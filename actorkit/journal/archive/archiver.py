@@ -1,0 +1,374 @@
+"""Moves old records into the archive while nodes run.
+
+For each segment: read a range of a shard's log, check that it has no hole, upload it, read it back, list it in the
+index, and delete its rows in short transactions. A kill leaves at most an unlisted file, or rows that are also in the
+archive. The next run deletes such rows first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
+
+from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.files import ArchiveFiles
+from actorkit.journal.archive.index import Segment
+from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.archive.segments import blocks_in, decode_block, encode_segment, record_bytes
+from actorkit.journal.protocols import Recorded, ShardStatus, Store
+from actorkit.journal.removal import gaps_in
+
+__all__ = [
+    "AGE_MIN",
+    "ArchiveResult",
+    "Cutoff",
+    "archive_journal",
+    "archive_of",
+    "check_archive",
+    "move_archive",
+    "segments_of",
+]
+
+_T = TypeVar("_T")
+Progress: TypeAlias = Callable[[str, int, int], None]
+
+AGE_MIN: Final = timedelta(hours=26)
+"""The default window of idempotency keys. Younger records are needed by ordinary commands."""
+
+_SEGMENT_MAX_RECORDS: Final = 8_192
+_SEGMENT_MAX_BYTES: Final = 8 << 20
+_PAGE_FIRST: Final = 32
+_PAGE_MAX: Final = 1_024
+_PURGE_ROWS: Final = 1_000
+_SHARDS_AT_ONCE: Final = 4
+_REST_FACTOR: Final = 6
+"""While nodes append, the archiver rests this many times as long as each of its writes took."""
+_BUSY_CHECK_S: Final = 0.25
+_CONFLICTS_MAX: Final = 10
+_SEGMENTS_AT_ONCE: Final = 1_000
+
+
+class ArchiveResult(msgspec.Struct):
+    """What one call of ``archive_journal`` has moved."""
+
+    location: str
+    records: int = 0
+    segments: int = 0
+    size_bytes: int = 0
+    """The compressed size of the segments."""
+
+
+class Cutoff:
+    """Decides where the old part of a shard's log ends."""
+
+    def __init__(self, older_than: timedelta, now: datetime | None = None) -> None:
+        now = now or datetime.now(UTC)
+        self._until_us = round((now - older_than).timestamp() * 1e6)
+        self._future_us = round((now + timedelta(days=1)).timestamp() * 1e6)
+
+    def is_old(self, record: Recorded) -> bool:
+        return record.time_us <= self._until_us
+
+    def ends_at(self, record: Recorded) -> bool:
+        """A record from the future was stamped by a wrong clock. It must not hold back the old records after it."""
+        return self._until_us < record.time_us <= self._future_us
+
+
+def archive_of(store: Store) -> ArchiveReader:
+    """Raises ``ConfigurationError`` for a store that cannot have an archive."""
+    archive = getattr(store, "archive", None)
+    if not isinstance(archive, ArchiveReader):
+        raise ConfigurationError(f"{type(store).__name__} cannot have an archive. Use SQLite or PostgreSQL.")
+    return archive
+
+
+async def archive_journal(
+    store: Store,
+    *,
+    to: str | os.PathLike[str] | None = None,
+    older_than: timedelta,
+    now: datetime | None = None,
+    dry_run: bool = False,
+    progress: Progress | None = None,
+) -> ArchiveResult:
+    """Move a journal's old records to its archive.
+
+    Nodes may run meanwhile, and read archived records without a restart. It is safe to cancel or kill the call at any
+    point, and to repeat it. The first call that moves a record locks release 7f5fd7a out of the journal.
+
+    Args:
+        store: An open SQLite or PostgreSQL journal, such as ``system.store``.
+        to: A directory or ``s3://bucket/prefix``, which every node must be able to read. The journal remembers it, so
+            only the first call needs it.
+        older_than: The age from which records are moved. It must exceed 26 hours.
+        now: The time from which ages are measured. The default is the current time.
+        dry_run: Change nothing, and only estimate the number of records.
+        progress: Called with the name of the task, the number of records done, and the estimated total.
+
+    Returns:
+        The archive's location, and what this call has moved.
+
+    Raises:
+        ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
+            release 7f5fd7a is running, or the ``archive`` extra is not installed.
+        JournalUnavailable: The database or the archive cannot be reached. Nothing is lost; call it again.
+        JournalCorrupt: Records are missing from the journal, or the archive returned other data than was written.
+    """
+    if older_than <= AGE_MIN:
+        raise ConfigurationError(
+            "Records must be older than 26 hours to be archived, because commands need that long to recognize "
+            "repeated idempotency keys. Give a longer age, such as 30 days."
+        )
+    archive = archive_of(store)
+    files = await _destination(archive, to)
+    archiver = _Archiver(store, archive, files, Cutoff(older_than, now), progress)
+    total = await archiver.estimate()
+    if dry_run:
+        return ArchiveResult(files.location, total)
+    if total or await archive.index.is_used():
+        await archiver.run()
+    return archiver.result
+
+
+async def _destination(archive: ArchiveReader, to: str | os.PathLike[str] | None) -> ArchiveFiles:
+    index = archive.index
+    stored = await index.location() if await index.is_used() else None
+    location = stored if to is None else to
+    if location is None:
+        raise ConfigurationError("The journal has no archive yet. Give a directory or an S3 URL with --to.")
+    files = ArchiveFiles(location, archive.settings)
+    if stored is not None and (boundaries := await index.boundaries()):
+        if files.location != stored:
+            raise ConfigurationError(
+                f"The journal's archive is at {stored}, not at {files.location}. Leave out --to, or copy the files "
+                "and run `actorkit journal move-archive`."
+            )
+        # An unmounted volume or another endpoint would otherwise get the new segments.
+        shard, last = min(boundaries.items())
+        for segment in await index.segments(shard, after=last - 1, limit=1):
+            await files.read_whole(segment.name, segment.size_bytes)
+    return files
+
+
+class _Archiver:
+    def __init__(
+        self, store: Store, archive: ArchiveReader, files: ArchiveFiles, cutoff: Cutoff, progress: Progress | None
+    ) -> None:
+        self.result = ArchiveResult(files.location)
+        self._store = store
+        self._index = archive.index
+        self._files = files
+        self._cutoff = cutoff
+        self._progress = progress
+        self._shards: list[ShardStatus] = []
+        self._boundaries: dict[int, int] = {}
+        self._done = self._total = 0
+        self._writing = asyncio.Lock()
+        self._is_marked = False
+        self._heads, self._checked_s, self._is_busy = 0, 0.0, False
+
+    async def estimate(self) -> int:
+        """Counts the old positions by bisection. Times need not ascend, so this is not exact."""
+        self._shards = await self._store.status()
+        self._heads = sum(shard.head for shard in self._shards)
+        self._boundaries = await self._index.boundaries() if await self._index.is_used() else {}
+        for shard in self._shards:
+            low = boundary = self._boundaries.get(shard.shard, 0)
+            middle, high = low, shard.head
+            while low < high:
+                found = await self._index.read_log(shard.shard, after=middle, limit=1)
+                if found and not self._cutoff.ends_at(found[0]):
+                    low = min(found[0].position, high)
+                else:
+                    high = middle
+                middle = (low + high) // 2
+            gaps = (await gaps_in(self._store, {shard.shard: (boundary, low)})).all if low > boundary else []
+            self._total += low - boundary - sum(min(gap.last, low) - max(gap.first - 1, boundary) for gap in gaps)
+        return self._total
+
+    async def run(self) -> None:
+        shards = iter(self._shards)
+        workers = [asyncio.create_task(self._work(shards)) for _ in range(_SHARDS_AT_ONCE)]
+        try:
+            await asyncio.gather(*workers)
+        finally:
+            for worker in workers:
+                worker.cancel()
+            await asyncio.gather(*workers, return_exceptions=True)
+        self._total = self._done
+        self._report()
+
+    async def _work(self, shards: Iterator[ShardStatus]) -> None:
+        for shard in shards:
+            await self._archive_shard(shard.shard, shard.head)
+
+    async def _archive_shard(self, shard: int, head: int) -> None:
+        boundary, conflicts = self._boundaries.get(shard, 0), 0
+        purged = await self._purge(shard, 0) if boundary else 0
+        while conflicts < _CONFLICTS_MAX:
+            records = await self._read(shard, boundary, head)
+            if not records:
+                return
+            hole = await self._first_hole(shard, boundary, records)
+            if hole is None:
+                await self._store_segment(boundary + 1, records)
+            # Another archiver may have listed this range, and deleted its rows.
+            listed = await self._index.segments(shard, after=boundary, limit=1) if await self._index.is_used() else []
+            if listed:
+                boundary, conflicts = listed[0].last, 0
+                purged = await self._purge(shard, purged)
+                self._done += len(records)
+                self._report()
+            elif hole is not None:
+                raise JournalCorrupt(
+                    f"Shard {shard} cannot be archived, because its positions {hole[0]} to {hole[1]} are missing. Run "
+                    "`actorkit journal verify`."
+                )
+            else:
+                conflicts += 1
+        raise JournalUnavailable(f"Shard {shard} or the archive's location keeps changing. Archive the journal again.")
+
+    async def _read(self, shard: int, after: int, head: int) -> list[Recorded]:
+        """The old records for the next segment."""
+        records: list[Recorded] = []
+        size_bytes, limit, is_full = 0, _PAGE_FIRST, False
+        while not is_full and (page := await self._index.read_log(shard, after=after, limit=limit)):
+            for record in page:
+                is_full = record.position > head or self._cutoff.ends_at(record)
+                if not is_full:
+                    records.append(record)
+                    size_bytes += record_bytes(record)
+                    is_full = len(records) >= _SEGMENT_MAX_RECORDS or size_bytes >= _SEGMENT_MAX_BYTES
+                if is_full:
+                    break
+            after = page[-1].position
+            limit = min(_PAGE_MAX, 4 * limit, _SEGMENT_MAX_BYTES * len(records) // max(size_bytes, 1) + 1)
+        while records and not self._cutoff.is_old(records[-1]):
+            records.pop()
+        return records
+
+    async def _first_hole(self, shard: int, after: int, records: list[Recorded]) -> tuple[int, int] | None:
+        until = records[-1].position
+        if len(records) == until - after:
+            return None
+        gaps = await gaps_in(self._store, {shard: (after, until)})
+        return gaps.first_lost(shard, after, until, (record.position for record in records))
+
+    async def _store_segment(self, first: int, records: list[Recorded]) -> None:
+        segment, entries, data = await asyncio.to_thread(encode_segment, first, records)
+        await self._files.write(segment.name, data)
+        stored = await self._files.read_whole(segment.name, segment.size_bytes)
+        if not await asyncio.to_thread(_holds, stored, records):
+            raise self._files.damaged(segment.name)
+        await self._mark()
+        await self._write(lambda: self._index.add(self._files.location, segment, entries, records[-1].time_us))
+        if await self._index.segments(segment.shard, after=first - 1, limit=1) == [segment]:
+            self.result.records += len(records)
+            self.result.segments += 1
+            self.result.size_bytes += segment.size_bytes
+
+    async def _mark(self) -> None:
+        """Comes after the first upload, so that a mistyped location leaves the journal unchanged."""
+        await self._store.use_feature("archive")
+        if not self._is_marked:
+            await self._index.set_location(self._files.location, replace=False)
+            self._is_marked = True
+
+    async def _purge(self, shard: int, after: int) -> int:
+        async def purge() -> int | None:
+            return await self._index.purge(shard, after=after, limit=_PURGE_ROWS)
+
+        while (examined := await self._write(purge)) is not None:
+            after = examined
+        return after
+
+    async def _write(self, write: Callable[[], Awaitable[_T]]) -> _T:
+        """Runs one write at a time, and leaves most of the database's time to the nodes if they are appending."""
+        loop = asyncio.get_running_loop()
+        async with self._writing:
+            if loop.time() - self._checked_s > _BUSY_CHECK_S:
+                heads = sum(shard.head for shard in await self._store.status())
+                self._heads, self._checked_s, self._is_busy = heads, loop.time(), heads != self._heads
+            began_s = loop.time()
+            result = await write()
+            if self._is_busy:
+                await asyncio.sleep(min(_REST_FACTOR * (loop.time() - began_s), 1.0))
+            return result
+
+    def _report(self) -> None:
+        if self._progress is not None and self._done:
+            self._progress("archived", self._done, max(self._total, self._done))
+
+
+def _holds(data: bytes, records: list[Recorded]) -> bool:
+    decoded = [record for block in blocks_in(data) for record in decode_block(block)[0]]
+    return sorted(decoded, key=lambda record: record.position) == records
+
+
+async def segments_of(store: Store) -> AsyncIterator[Segment]:
+    """Yields all segments of a journal, by shard and position."""
+    index = archive_of(store).index
+    for shard in sorted(await index.boundaries()) if await index.is_used() else ():
+        after = 0
+        while segments := await index.segments(shard, after=after, limit=_SEGMENTS_AT_ONCE):
+            for segment in segments:
+                yield segment
+            after = segments[-1].last
+
+
+async def check_archive(store: Store) -> str | None:
+    """Check that this process can read the journal's archive, by reading one segment.
+
+    Returns:
+        The location that was read, or ``None`` if the journal has no archive.
+
+    Raises:
+        JournalUnavailable: The archive cannot be reached, or the ``archive`` extra is not installed.
+        JournalCorrupt: The segment is missing or damaged.
+    """
+    archive = archive_of(store)
+    async for segment in segments_of(store):
+        files = archive.loader.files(await archive.index.location() or "")
+        await files.read_whole(segment.name, segment.size_bytes)
+        return files.location
+    return None
+
+
+async def move_archive(store: Store, to: str | os.PathLike[str], *, progress: Progress | None = None) -> str:
+    """Point the journal at a copy of its archive, after checking every segment of the copy.
+
+    Running nodes use the new location from their next read. Do not archive meanwhile. The old files stay.
+
+    Args:
+        store: An open SQLite or PostgreSQL journal.
+        to: The directory or S3 URL to which you have copied the archive's files.
+        progress: Called with the name of the task, the number of positions checked, and their total.
+
+    Returns:
+        The new location.
+
+    Raises:
+        ConfigurationError: The journal has no archive, or the location is invalid.
+        JournalCorrupt: A segment is missing from the copy or damaged. The journal keeps its old location.
+        JournalUnavailable: The copy cannot be read, or the archive grew during the check.
+    """
+    archive = archive_of(store)
+    files = ArchiveFiles(to, archive.settings)
+    boundaries = await archive.index.boundaries() if await archive.index.is_used() else {}
+    if not boundaries:
+        raise ConfigurationError("The journal has no archive to move. `actorkit journal archive` creates one.")
+    done, total = 0, sum(boundaries.values())
+    async for segment in segments_of(store):
+        await files.read_whole(segment.name, segment.size_bytes)
+        done += segment.last - segment.first + 1
+        if progress is not None:
+            progress("checked", done, total)
+    if await archive.index.boundaries() != boundaries:
+        raise JournalUnavailable("The archive grew during the check. Stop archiving, copy the new files, and retry.")
+    await archive.index.set_location(files.location, replace=True)
+    return files.location

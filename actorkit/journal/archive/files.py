@@ -1,0 +1,131 @@
+"""Reads and writes the files of an archive, with a time limit, and turns failures into the journal's errors."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.locations import parse_location
+from actorkit.journal.archive.segments import check_installed, has_name
+from actorkit.journal.settings import ArchiveSettings
+
+__all__ = ["ArchiveFiles"]
+
+_T = TypeVar("_T")
+
+
+class _Storage(Protocol):
+    """Raises ``FileNotFoundError`` for a missing file, and ``OSError``, without secrets, for any other failure."""
+
+    async def read(self, name: str, start: int, size_bytes: int) -> bytes:
+        """Returns fewer bytes if the file is shorter."""
+        ...
+
+    async def write(self, name: str, data: bytes) -> None:
+        """The file is complete and durable when this returns."""
+        ...
+
+
+class ArchiveFiles:
+    """The files at one location. Raises ``ConfigurationError`` for a bad location or a missing package."""
+
+    def __init__(self, location: str | os.PathLike[str], settings: ArchiveSettings) -> None:
+        place = parse_location(location)
+        check_installed()
+        self.location = str(place)
+        self._timeout_s = settings.timeout_s
+        self._storage: _Storage
+        if isinstance(place, Path):
+            self._storage = _Directory(place, settings.reads_max)
+            return
+        try:
+            from actorkit.journal.archive.s3 import S3Storage
+        except ModuleNotFoundError as error:
+            text = "An archive in S3 needs the package obstore: pip install 'actorkit[archive]'"
+            raise ConfigurationError(text) from error
+        self._storage = S3Storage(place, settings.timeout_s)
+
+    async def read(self, name: str, start: int, size_bytes: int) -> bytes:
+        """Raises ``JournalCorrupt`` for a missing segment, and ``JournalUnavailable`` if a retry may help."""
+        try:
+            return await self._limited(self._storage.read(name, start, size_bytes))
+        except FileNotFoundError:
+            raise JournalCorrupt(
+                f"The archive segment {name} is missing from {self.location}. Restore it from a backup. If the "
+                "archive has moved, run `actorkit journal move-archive`."
+            ) from None
+        except OSError as error:
+            raise JournalUnavailable(
+                f"The archive segment {name} cannot be read from {self.location}: {error}"
+            ) from None
+
+    async def read_whole(self, name: str, size_bytes: int) -> bytes:
+        """Reads a segment and checks its hash."""
+        data = await self.read(name, 0, size_bytes)
+        if not has_name(data, name):
+            raise self.damaged(name)
+        return data
+
+    async def write(self, name: str, data: bytes) -> None:
+        """Stores a segment durably. Raises ``JournalUnavailable``."""
+        try:
+            await self._limited(self._storage.write(name, data))
+        except OSError as error:
+            raise JournalUnavailable(f"The archive at {self.location} cannot be written: {error}") from None
+
+    def damaged(self, name: str) -> JournalCorrupt:
+        return JournalCorrupt(f"The archive segment {name} in {self.location} is damaged. Restore it from a backup.")
+
+    async def _limited(self, operation: Awaitable[_T]) -> _T:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await operation
+        except TimeoutError:
+            raise OSError(f"no answer within {self._timeout_s:g} s (ArchiveSettings.timeout_s)") from None
+
+
+class _Directory:
+    """Files in a directory. obstore is not used here, because it does not sync what it writes."""
+
+    def __init__(self, root: Path, threads: int) -> None:
+        self._root = root
+        # A hanging network file system must not use up the loop's default threads. These end with this object.
+        self._threads = ThreadPoolExecutor(threads, thread_name_prefix="actorkit-archive")
+
+    async def read(self, name: str, start: int, size_bytes: int) -> bytes:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, self._read, name, start, size_bytes)
+
+    async def write(self, name: str, data: bytes) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._threads, self._write, self._root / name, data)
+
+    def _read(self, name: str, start: int, size_bytes: int) -> bytes:
+        with (self._root / name).open("rb") as file:
+            file.seek(start)
+            return file.read(size_bytes)
+
+    def _write(self, path: Path, data: bytes) -> None:
+        created = [folder for folder in path.parents if not folder.exists()]
+        path.parent.mkdir(parents=True, exist_ok=True)
+        descriptor, part = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".part")
+        try:
+            with open(descriptor, "wb") as file:
+                file.write(data)
+                file.flush()
+                # Whoever may read the archive's directory may read the segment. Nodes often run as another user.
+                os.chmod(part, self._root.stat().st_mode & 0o644)
+                os.fsync(descriptor)
+            os.replace(part, path)
+        finally:
+            Path(part).unlink(missing_ok=True)
+        for folder in {path.parent, self._root, *(folder.parent for folder in created)}:
+            descriptor = os.open(folder, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)

@@ -1,0 +1,160 @@
+"""Loads archived records within limits of their own: so many reads at once, a bounded queue, and a bounded cache.
+
+Decoding runs on the event loop, one block per turn, so commands run in between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from operator import attrgetter
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.archive.files import ArchiveFiles
+from actorkit.journal.archive.index import Block, Segment
+from actorkit.journal.archive.segments import blocks_in, decode_block
+from actorkit.journal.protocols import Recorded
+from actorkit.journal.settings import ArchiveSettings
+
+__all__ = ["LOCATION_VARIABLE", "Loader", "NeedsArchive", "database_only"]
+
+LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
+"""The environment variable that makes one process read the archive from another location."""
+
+_OBJECT_BYTES: Final = 350
+"""The memory of a decoded record beyond its encoded size."""
+_position: Final = attrgetter("position")
+_database_only: Final = ContextVar("actorkit.database_only", default=False)
+
+
+class NeedsArchive(Exception):
+    """A read within ``database_only`` needs archived records."""
+
+
+@contextmanager
+def database_only() -> Generator[None]:
+    """Makes reads raise ``NeedsArchive`` instead of waiting for the archive."""
+    token = _database_only.set(True)
+    try:
+        yield
+    finally:
+        _database_only.reset(token)
+
+
+class _Cached(NamedTuple):
+    records: list[Recorded]
+    size_bytes: int
+    after: int = 0
+    until: int = 0
+    """For a segment: ``records`` are all that it has between these positions. 0 for a block."""
+    next_index: int = 0
+    """For a segment: where the next read will probably begin."""
+
+
+class Loader:
+    """The archive reads of one open store."""
+
+    def __init__(self, settings: ArchiveSettings, shards: int) -> None:
+        self._settings = settings
+        self._share_bytes = settings.cache_max_bytes // (2 * max(shards, 1))
+        self._free = asyncio.Semaphore(settings.reads_max)
+        self._reads = 0
+        self._files: tuple[str, ArchiveFiles] | None = None
+        self._cache: OrderedDict[tuple[str, int], _Cached] = OrderedDict()
+        self._cache_bytes = 0
+
+    def files(self, location: str) -> ArchiveFiles:
+        """The files that this process reads, given the location that the journal stores."""
+        location = os.environ.get(LOCATION_VARIABLE) or location
+        if self._files is None or self._files[0] != location:
+            try:
+                self._files = location, ArchiveFiles(location, self._settings)
+            except ConfigurationError as error:
+                raise JournalUnavailable(f"Archived records cannot be read. {error}") from None
+        return self._files[1]
+
+    async def block(self, block: Block) -> list[Recorded]:
+        """The records of a block, by stream and position."""
+        key = block.name, block.start
+        if key not in self._cache:
+            async with self._turn():
+                if key not in self._cache:
+                    files = self.files(block.location)
+                    data = await files.read(block.name, block.start, block.size_bytes)
+                    if crc32(data) != block.checksum:
+                        raise files.damaged(block.name)
+                    records, size_bytes = decode_block(data)
+                    self._keep(key, _Cached(records, size_bytes + _OBJECT_BYTES * len(records)))
+                    return records
+        self._cache.move_to_end(key)
+        return self._cache[key].records
+
+    async def log(self, location: str, segment: Segment, after: int, until: int) -> list[Recorded]:
+        """The segment's records after one position up to another, ascending."""
+        key, after, until = (segment.name, 0), max(after, segment.first - 1), min(until, segment.last)
+        cached = self._cache.get(key)
+        if cached is None or after < cached.after or until > cached.until:
+            records, size_bytes = list[Recorded](), 0
+            async with self._turn():
+                for block in blocks_in(await self.files(location).read_whole(segment.name, segment.size_bytes)):
+                    some, some_bytes = decode_block(block)
+                    records += some
+                    size_bytes += some_bytes + _OBJECT_BYTES * len(some)
+                    await asyncio.sleep(0)
+            cached = _Cached(sorted(records, key=_position), size_bytes, segment.first - 1, segment.last)
+        start, end = (bisect_right(cached.records, position, key=_position) for position in (after, until))
+        # A projection reads its last record again, to compare it with its cursor.
+        self._keep(key, cached._replace(next_index=max(end - 1, 0)))
+        return cached.records[start:end]
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncGenerator[None]:
+        if _database_only.get():
+            raise NeedsArchive
+        if self._reads >= self._settings.reads_max + self._settings.waiting_max:
+            raise JournalUnavailable(
+                f"{self._settings.waiting_max} reads are waiting for the archive. Retry later, or raise "
+                "ArchiveSettings.waiting_max."
+            )
+        self._reads += 1
+        try:
+            async with self._free:
+                yield
+        finally:
+            self._reads -= 1
+
+    def _keep(self, key: tuple[str, int], cached: _Cached) -> None:
+        """Caches an entry, and makes room by cutting down or dropping the least recently used ones.
+
+        An ordered projection reads a little of every shard in turn. Whole segments of all shards would not fit, and
+        each read would load one again. So an old segment is first cut down to a shard's share of the cache.
+        """
+        self._put(key, cached)
+        while self._cache_bytes > self._settings.cache_max_bytes:
+            whole = (name for name, each in self._cache.items() if each.until and each.size_bytes > self._share_bytes)
+            name = next(whole, None) or next(iter(self._cache))
+            self._put(name, self._cut(self._cache[name]))
+
+    def _put(self, key: tuple[str, int], cached: _Cached | None) -> None:
+        if (old := self._cache.pop(key, None)) is not None:
+            self._cache_bytes -= old.size_bytes
+        if cached is not None:
+            self._cache[key] = cached
+            self._cache_bytes += cached.size_bytes
+
+    def _cut(self, cached: _Cached) -> _Cached | None:
+        if not cached.until or cached.size_bytes <= self._share_bytes:
+            return None
+        count = len(cached.records) * self._share_bytes // cached.size_bytes
+        records = cached.records[cached.next_index : cached.next_index + count]
+        if not records:
+            return None
+        size_bytes = cached.size_bytes * len(records) // len(cached.records)
+        return _Cached(records, size_bytes, records[0].position - 1, records[-1].position)

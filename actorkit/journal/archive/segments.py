@@ -1,0 +1,160 @@
+"""The format of a segment. No I/O.
+
+A segment is ``MAGIC`` followed by blocks. A block is its length in four bytes, big-endian, followed by one zstd frame
+that holds a MessagePack array with one array for each field of ``Recorded``. Records are sorted by stream and
+position, and a stream never spans two blocks. A segment's name ends with the beginning of its SHA-256 hash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from hashlib import sha256
+from typing import Final
+from zlib import crc32
+
+import msgspec
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.archive.index import Segment, StreamEntry
+from actorkit.journal.protocols import Recorded
+
+__all__ = [
+    "TypeTotals",
+    "blocks_in",
+    "check_installed",
+    "decode_block",
+    "decode_summary",
+    "encode_segment",
+    "fingerprint",
+    "has_name",
+    "record_bytes",
+]
+
+MAGIC: Final = b"actorkit segment 1\n"
+_BLOCK_BYTES: Final = 64 << 10
+"""A block is closed at this size, before compression. Recovering one entity decodes a whole block per segment."""
+_LENGTH_BYTES: Final = 4
+_FIXED_BYTES: Final = 64
+"""Roughly what the numbers of a record take in a database."""
+
+_decode_columns: Final = msgspec.msgpack.Decoder(
+    tuple[
+        list[int],
+        list[int],
+        list[str],
+        list[int],
+        list[str],
+        list[int],
+        list[bytes],
+        list[int],
+        list[int],
+        list[bytes],
+        list[str | None],
+        list[bytes | None],
+    ]
+).decode
+
+
+class TypeTotals(msgspec.Struct, array_like=True):
+    """The totals of one entity type's records, so that statistics need not read the archive."""
+
+    records: int = 0
+    events: int = 0
+    content_bytes: int = 0
+    record_bytes: int = 0
+    first_us: int = 0
+
+
+decode_summary: Final = msgspec.msgpack.Decoder(dict[str, TypeTotals]).decode
+
+
+def check_installed() -> None:
+    """Raises ``ConfigurationError`` without the ``archive`` extra."""
+    try:
+        import zstandard  # noqa: F401  # pyright: ignore[reportUnusedImport]
+    except ModuleNotFoundError as error:
+        raise ConfigurationError("The archive needs the package zstandard: pip install 'actorkit[archive]'") from error
+
+
+def fingerprint(key: str) -> bytes:
+    return crc32(key.encode(errors="surrogatepass")).to_bytes(4)
+
+
+def record_bytes(record: Recorded) -> int:
+    """The approximate size of a record, uncompressed and without indexes."""
+    optional = len(record.key or "") + len(record.outcome or b"")
+    return _FIXED_BYTES + len(record.type) + len(record.payload) + len(record.metadata) + optional
+
+
+def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, list[StreamEntry], bytes]:
+    """Encodes consecutive records of one shard. Returns the rows for the index and the file's content."""
+    import zstandard
+
+    compress = zstandard.ZstdCompressor(level=3, write_checksum=True).compress
+    streams: dict[str, list[Recorded]] = {}
+    for record in records:
+        streams.setdefault(record.stream, []).append(record)
+    data, entries, totals = bytearray(MAGIC), list[StreamEntry](), dict[str, TypeTotals]()
+    pending: list[list[Recorded]] = []
+    pending_bytes = 0
+    for count, stream in enumerate(sorted(streams), 1):
+        pending.append(streams[stream])
+        pending_bytes += _count(totals.setdefault(stream.partition("/")[0], TypeTotals()), streams[stream])
+        if pending_bytes >= _BLOCK_BYTES or count == len(streams):
+            rows = (msgspec.structs.astuple(record) for some in pending for record in some)
+            block = compress(msgspec.msgpack.encode(list(zip(*rows, strict=True))))
+            data += len(block).to_bytes(_LENGTH_BYTES)
+            place = len(data), len(block), crc32(block)
+            entries += (_entry(some, *place) for some in pending)
+            data += block
+            pending, pending_bytes = [], 0
+    shard, last = records[-1].shard, records[-1].position
+    name = f"{shard:05}/{first:013}-{last:013}-{_digest(data)}"
+    return Segment(shard, first, last, name, len(data), msgspec.msgpack.encode(totals)), entries, bytes(data)
+
+
+def _count(totals: TypeTotals, records: Sequence[Recorded]) -> int:
+    """Adds the records of one stream to the totals, and returns their size."""
+    size_bytes = sum(map(record_bytes, records))
+    events = [record for record in records if record.sequence]
+    totals.records += len(records)
+    totals.events += len(events)
+    totals.content_bytes += sum(len(event.payload) for event in events)
+    totals.record_bytes += size_bytes
+    if events:
+        totals.first_us = min(totals.first_us or events[0].time_us, events[0].time_us)
+    return size_bytes
+
+
+def _entry(records: Sequence[Recorded], start: int, size_bytes: int, checksum: int) -> StreamEntry:
+    keyed = [(record.time_us, fingerprint(record.key)) for record in records if record.key is not None]
+    keyed_us = max(keyed)[0] if keyed else None
+    last_sequence = max(record.sequence for record in records)
+    keys = b"".join(key for _, key in keyed)
+    return StreamEntry(records[0].stream, last_sequence, keyed_us, keys, start, size_bytes, checksum)
+
+
+def _digest(data: bytes | bytearray) -> str:
+    return sha256(data).hexdigest()[:32]
+
+
+def has_name(data: bytes, name: str) -> bool:
+    """True if this is the content that the segment was named after."""
+    return name.endswith(f"-{_digest(data)}")
+
+
+def blocks_in(data: bytes) -> Iterator[bytes]:
+    """Yields the blocks of a segment whose hash has been checked."""
+    start = len(MAGIC)
+    while start < len(data):
+        size_bytes = int.from_bytes(data[start : start + _LENGTH_BYTES])
+        start += _LENGTH_BYTES + size_bytes
+        yield data[start - size_bytes : start]
+
+
+def decode_block(block: bytes) -> tuple[list[Recorded], int]:
+    """Returns the records of a block whose checksum has been checked, and their encoded size."""
+    import zstandard
+
+    encoded = zstandard.ZstdDecompressor().decompress(block)
+    return list(map(Recorded, *_decode_columns(encoded))), len(encoded)

@@ -1,0 +1,119 @@
+"""The index of the archive in PostgreSQL. ``actorkit.journal.archive.index`` describes the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import starmap
+from typing import Final
+
+from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.postgres import events
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.protocols import Recorded
+
+__all__ = ["COUNT_KEYS", "FIND_KEY", "RECENT_KEYS", "PostgresArchiveIndex"]
+
+_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
+_NULLS: Final = ", ".join(["NULL"] * 11)
+FIND_KEY: Final = f"({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"
+RECENT_KEYS: Final = f"({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"
+COUNT_KEYS: Final = f"({events.COUNT_KEYS}) UNION ALL SELECT NULL {_MARK}"
+"""The look-ups of keys, each with the mark that ``without_mark`` splits off."""
+
+_STREAM: Final = "(SELECT id FROM stream WHERE name = $1)"
+_BLOCKS: Final = f"""
+    SELECT (SELECT location FROM archive), (SELECT name FROM segment WHERE shard = archived.shard AND last = segment),
+        segment, start, size_bytes, checksum
+    FROM archived WHERE stream = {_STREAM}"""  # noqa: S608
+_BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = $1::integer), 0)"
+_START: Final = f"($1::integer::bigint << {POSITION_BITS})"
+_ADD: Final = f"""
+    WITH added AS (
+        INSERT INTO segment SELECT $1::integer, $2::bigint, $3::bigint, $4::text, $5::bigint, $6::bytea
+        WHERE {_BOUNDARY} = $2 - 1 AND (SELECT time_us FROM record WHERE log = {_START} + $3) = $7
+            AND (SELECT location FROM archive FOR SHARE) = $8
+        ON CONFLICT DO NOTHING RETURNING shard, last)
+    INSERT INTO archived SELECT known.id, last, shard, last_sequence, keyed_us, start, size_bytes, checksum, keys
+    FROM added, unnest($9::bytea[], $10::bigint[], $11::bigint[], $12::bytea[], $13::bigint[], $14::bigint[],
+        $15::bigint[]) AS entry(name, last_sequence, keyed_us, keys, start, size_bytes, checksum)
+    CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = entry.name LIMIT 1 FOR KEY SHARE) AS known"""  # noqa: S608
+_PURGE: Final = f"""
+    WITH examined AS MATERIALIZED (
+        SELECT log, stream, sequence, key, time_us FROM record
+        WHERE log > {_START} + $2 AND log <= {_START} + {_BOUNDARY} ORDER BY log LIMIT $3 FOR UPDATE SKIP LOCKED),
+    deleted AS (
+        DELETE FROM record WHERE log = ANY(ARRAY(
+            SELECT log FROM examined WHERE log <> {_START} + (SELECT head FROM shard WHERE shard = $1)
+                AND (sequence IS NULL OR sequence < (SELECT max(sequence) FROM record WHERE stream = examined.stream))
+                AND (key IS NULL OR log < (
+                    SELECT log FROM record WHERE stream = examined.stream AND key IS NOT NULL
+                        AND time_us >= examined.time_us AND log + 0 > examined.log ORDER BY time_us LIMIT 1)))))
+    SELECT max(log) & {POSITION_MASK} FROM examined"""  # noqa: S608
+"""It skips rows that retention is deleting, so that the two cannot deadlock."""
+_TABLE_SIZES: Final = """
+    SELECT relname, pg_total_relation_size(oid) FROM pg_class
+    WHERE relkind = 'r' AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)"""
+
+
+class PostgresArchiveIndex:
+    """An ``ArchiveIndex`` on a store's connections."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._read = connections.read
+        self._write = connections.write
+
+    async def is_used(self) -> bool:
+        return bool(await self._read(f"SELECT 1 {_MARK}"))
+
+    async def location(self) -> str | None:
+        location: str | None = (await self._read("SELECT max(location) FROM archive"))[0][0]
+        return location
+
+    async def set_location(self, location: str, *, replace: bool) -> None:
+        statement = """INSERT INTO archive SELECT 1, $1::text WHERE $2 OR NOT EXISTS (SELECT FROM segment)
+            ON CONFLICT (id) DO UPDATE SET location = excluded.location"""
+        await self._write(statement, location, replace)
+
+    async def boundaries(self) -> dict[int, int]:
+        statement = "SELECT shard, (SELECT max(last) FROM segment WHERE segment.shard = shard.shard) FROM shard"
+        return {shard: last for shard, last in await self._read(statement) if last}
+
+    async def segments(self, shard: int, *, after: int, limit: int) -> list[Segment]:
+        statement = "SELECT * FROM segment WHERE shard = $1 AND last > $2 ORDER BY last LIMIT $3"
+        return list(starmap(Segment, await self._read(statement, shard, after, limit)))
+
+    async def blocks(self, stream: str, *, after_sequence: int, after_segment: int, limit: int) -> list[Block]:
+        statement = f"{_BLOCKS} AND last_sequence > $2 AND segment > $3 ORDER BY segment LIMIT $4"
+        return list(starmap(Block, await self._read(statement, stream.encode(), after_sequence, after_segment, limit)))
+
+    async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
+        statement = f"{_BLOCKS} AND keyed_us >= $2 AND segment > $3 AND position($4 IN keys) > 0 ORDER BY segment DESC"
+        name = stream.encode(errors="surrogatepass")
+        return list(starmap(Block, await self._read(statement, name, since_us, after, fingerprint)))
+
+    async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
+        statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= $2"  # noqa: S608
+        return [log & POSITION_MASK for (log,) in await self._read(statement, stream.encode(), since_us)]
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        start = shard << POSITION_BITS
+        rows = await self._read(events.READ_LOG, start + max(after, 0), start + POSITION_MASK, max(limit, 0))
+        return [events.recorded(row) for row in rows]
+
+    async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
+        names, *columns = map(list, zip(*entries, strict=True))
+        await self._write(_ADD, *segment, last_time_us, location, [name.encode() for name in names], *columns)
+
+    async def purge(self, shard: int, *, after: int, limit: int) -> int | None:
+        examined: int | None = (await self._write(_PURGE, shard, after, limit))[0][0]
+        return examined
+
+    async def compact(self) -> None:
+        # Unlike VACUUM FULL, which does the same, CLUSTER can run in a transaction.
+        statement = "CLUSTER record USING record_pkey; ALTER TABLE record SET WITHOUT CLUSTER"
+        await self._connections.prepare(lambda connection: connection.execute(statement), may_last=True)
+
+    async def table_sizes(self) -> list[TableSize]:
+        return list(starmap(TableSize, await self._read(_TABLE_SIZES)))

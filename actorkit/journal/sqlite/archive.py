@@ -1,0 +1,137 @@
+"""The index of the archive in SQLite. ``actorkit.journal.archive.index`` describes the operations."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import starmap
+from typing import Any, Final
+
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.protocols import Recorded
+from actorkit.journal.sqlite import events
+from actorkit.journal.sqlite.writer import SqliteWriter
+
+__all__ = ["COUNT_KEYS", "FIND_KEY", "RECENT_KEYS", "SqliteArchiveIndex"]
+
+_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
+_NULLS: Final = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
+FIND_KEY: Final = f"SELECT * FROM ({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
+RECENT_KEYS: Final = f"SELECT * FROM ({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
+COUNT_KEYS: Final = f"{events.COUNT_KEYS} UNION ALL SELECT NULL {_MARK}"
+"""The look-ups of keys, each with the mark that ``without_mark`` splits off."""
+
+_STREAM: Final = "(SELECT id FROM stream WHERE name = ?1)"
+_BLOCKS: Final = f"""
+    SELECT (SELECT location FROM archive), name, last, start, archived.size_bytes, checksum
+    FROM archived CROSS JOIN segment ON segment.shard = archived.shard AND segment.last = archived.segment
+    WHERE stream = {_STREAM}"""  # noqa: S608
+_BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = ?1), 0)"
+_START: Final = f"(?1 << {POSITION_BITS})"
+_MAY_ADD: Final = f"""
+    SELECT {_BOUNDARY} = ?2 - 1 AND (SELECT time_us FROM record WHERE log = {_START} + ?3) = ?4
+        AND (SELECT location FROM archive) = ?5"""  # noqa: S608
+_NEXT_ROWS: Final = f"""
+    SELECT max(log) & {POSITION_MASK} FROM (
+        SELECT log FROM record WHERE log > {_START} + ?2 AND log <= {_START} + {_BOUNDARY} ORDER BY log LIMIT ?3)"""  # noqa: S608
+_PURGE: Final = f"""
+    DELETE FROM record WHERE log > {_START} + ?2 AND log <= {_START} + ?3
+        AND log <> {_START} + (SELECT head FROM shard WHERE shard = ?1)
+        AND (sequence IS NULL OR EXISTS (
+            SELECT 1 FROM record AS later WHERE later.stream = record.stream AND later.sequence > record.sequence))
+        AND (key IS NULL OR EXISTS (
+            SELECT 1 FROM record AS later INDEXED BY record_keyed WHERE later.stream = record.stream
+                AND later.key IS NOT NULL AND later.time_us >= record.time_us AND later.log > record.log))"""  # noqa: S608
+_TABLE_SIZES: Final = """
+    SELECT tbl_name, sum(pgsize) FROM dbstat('main', 1) AS pages JOIN sqlite_master USING (name) GROUP BY tbl_name"""
+
+
+class SqliteArchiveIndex:
+    """An ``ArchiveIndex`` on a store's reader and writer."""
+
+    def __init__(
+        self, read: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]], writer: Callable[[], SqliteWriter]
+    ) -> None:
+        self._read = read
+        self._writer = writer
+
+    async def is_used(self) -> bool:
+        return bool(await self._read(f"SELECT 1 {_MARK}", ()))
+
+    async def location(self) -> str | None:
+        location: str | None = (await self._read("SELECT max(location) FROM archive", ()))[0][0]
+        return location
+
+    async def set_location(self, location: str, *, replace: bool) -> None:
+        statement = "INSERT OR REPLACE INTO archive SELECT 1, ? WHERE ? OR NOT EXISTS (SELECT 1 FROM segment)"
+        await self._writer().run(lambda db: db.execute(statement, (location, replace)).rowcount)
+
+    async def boundaries(self) -> dict[int, int]:
+        statement = "SELECT shard, (SELECT max(last) FROM segment WHERE segment.shard = shard.shard) FROM shard"
+        return {shard: last for shard, last in await self._read(statement, ()) if last}
+
+    async def segments(self, shard: int, *, after: int, limit: int) -> list[Segment]:
+        statement = """SELECT shard, first, last, name, size_bytes, summary FROM segment
+            WHERE shard = ? AND last > ? ORDER BY last LIMIT ?"""
+        return list(starmap(Segment, await self._read(statement, (shard, after, limit))))
+
+    async def blocks(self, stream: str, *, after_sequence: int, after_segment: int, limit: int) -> list[Block]:
+        statement = f"{_BLOCKS} AND last_sequence > ?2 AND segment > ?3 ORDER BY segment LIMIT ?4"
+        return list(starmap(Block, await self._read(statement, (stream, after_sequence, after_segment, limit))))
+
+    async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
+        statement = f"{_BLOCKS} AND keyed_us >= ?2 AND segment > ?3 AND instr(keys, ?4) ORDER BY segment DESC"
+        return list(starmap(Block, await self._read(statement, (stream, since_us, after, fingerprint))))
+
+    async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
+        statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= ?2"  # noqa: S608
+        return [log & POSITION_MASK for (log,) in await self._read(statement, (stream, since_us))]
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        start = shard << POSITION_BITS
+        rows = await self._read(events.READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
+        return list(starmap(Recorded, rows))
+
+    async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
+        def add(db: sqlite3.Connection) -> None:
+            if db.execute(_MAY_ADD, (*segment[:3], last_time_us, location)).fetchone()[0]:
+                db.execute("INSERT INTO segment VALUES (?, ?, ?, ?, ?, ?)", segment)
+                db.executemany(
+                    "INSERT INTO archived SELECT id, ?8, ?9, ?2, ?3, ?5, ?6, ?7, ?4 FROM stream WHERE name = ?1",
+                    [(*entry, segment.last, segment.shard) for entry in entries],
+                )
+
+        await self._writer().run(add, pages=lambda: 8 + len(entries))
+
+    async def purge(self, shard: int, *, after: int, limit: int) -> int | None:
+        deleted = 0
+
+        def purge(db: sqlite3.Connection) -> int | None:
+            nonlocal deleted
+            until: int | None = db.execute(_NEXT_ROWS, (shard, after, limit)).fetchone()[0]
+            if until is not None:
+                deleted = db.execute(_PURGE, (shard, after, until)).rowcount
+            return until
+
+        return await self._writer().run(purge, pages=lambda: 8 + deleted)
+
+    async def compact(self) -> None:
+        await self._writer().vacuum()
+
+    async def table_sizes(self) -> list[TableSize]:
+        size_bytes, free_bytes = (
+            await self._read(
+                "SELECT page_count * page_size, freelist_count * page_size "
+                "FROM pragma_page_count, pragma_page_size, pragma_freelist_count",
+                (),
+            )
+        )[0]
+        try:
+            sizes = list(starmap(TableSize, await self._read(_TABLE_SIZES, ())))
+        except JournalUnavailable:
+            # Some builds of SQLite lack dbstat.
+            sizes = []
+        other_bytes = size_bytes - free_bytes - sum(table.size_bytes for table in sizes)
+        return [*sizes, TableSize("(other)", other_bytes), TableSize("(free)", free_bytes)]

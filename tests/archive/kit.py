@@ -1,0 +1,86 @@
+"""An entity, and ways to age, archive and read a journal."""
+
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+
+from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
+from actorkit._util.clock import SystemClock
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.urls import journal_from_url
+
+SHARDS = 2
+AGE = timedelta(days=30)
+
+
+class ArchiveJarFilled(Event):
+    coins: int
+
+
+class ArchiveJarState(State):
+    coins: int = 0
+
+    @applies(ArchiveJarFilled)
+    def filled(self, event: ArchiveJarFilled) -> None:
+        self.coins += event.coins
+
+
+class ArchiveJar(PersistentActor[ArchiveJarState, ArchiveJarFilled]):
+    @command
+    def fill(self, coins: int) -> int:
+        if coins < 0:
+            raise Rejected("negative")
+        self.emit(ArchiveJarFilled(coins))
+        return self.state.coins
+
+    @query
+    def coins(self) -> int:
+        return self.state.coins
+
+
+JAR = ArchiveJar.entity_type.name
+
+
+class LastYear(SystemClock):
+    def wall_us(self):
+        return super().wall_us() - 365 * 86_400_000_000
+
+
+async def fill_last_year(url, jars=("a", "b", "c"), times=10):
+    """Fills each jar with 1, 2, ... coins."""
+    async with ActorSystem(url, shards=SHARDS, clock=LastYear()) as system:
+        for coins in range(1, times + 1):
+            for jar in jars:
+                await system.get(ArchiveJar, jar).fill(coins)
+
+
+@asynccontextmanager
+async def opened(url):
+    store = journal_from_url(url)
+    await store.open(None)
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+async def archive(url, to, **options):
+    """Archives through a store of its own, as another process would."""
+    async with opened(url) as store:
+        return await archive_journal(store, to=to, older_than=AGE, **options)
+
+
+async def archive_until(store, to, time_us):
+    return await archive_journal(store, to=to, older_than=AGE, now=datetime.fromtimestamp(time_us / 1e6, UTC) + AGE)
+
+
+async def everything(store):
+    return [record for shard in range(store.shards) for record in await store.read_log(shard, after=0, limit=10**6)]
+
+
+async def in_database(store):
+    read = store.archive.index.read_log
+    return [record for shard in range(store.shards) for record in await read(shard, after=0, limit=10**6)]
+
+
+def segment_files(directory):
+    return sorted(directory.glob("*/0*"))
