@@ -40,8 +40,10 @@ from actorkit.persistence.indexes import by, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
+from actorkit.schedules import Cron, Schedule
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
+from actorkit.workflow.names import workflow_named
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run, current_run, in_workflow
@@ -55,6 +57,7 @@ __all__ = [
     "ActorSystem",
     "ActorkitError",
     "CallError",
+    "Cron",
     "Dependency",
     "Event",
     "HandlerFailed",
@@ -71,6 +74,7 @@ __all__ = [
     "RunCancelled",
     "RunReference",
     "RunTerminated",
+    "Schedule",
     "State",
     "StepFailed",
     "SystemSettings",
@@ -99,4 +103,5 @@ __all__ = [
     "step_key",
     "upcasts",
     "workflow",
+    "workflow_named",
 ]

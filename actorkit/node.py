@@ -7,7 +7,7 @@ import gc
 import os
 import signal
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from types import TracebackType
@@ -49,6 +49,8 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
+from actorkit.schedules.cron import SchedulePlan
+from actorkit.schedules.declared import LABEL, Catalog, Declarations
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
@@ -114,6 +116,8 @@ class ActorSystem:
         entities: Entity classes whose published values must be available from the start. Needed only for a class that
             is defined after the start, or that shares its name with another.
         dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
+        schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. They apply
+            once all nodes that declare schedules agree. `{}` removes all declared schedules; `None` leaves them alone.
         owns: Pass `False` for a client, such as a web worker or a script. It makes calls and owns no shards.
         listen: The `host:port` on which to listen for other nodes. Defaults to a free port on the address through which
             this machine reaches the journal.
@@ -132,7 +136,7 @@ class ActorSystem:
             process with status 70.
 
     Raises:
-        ConfigurationError: The journal URL is invalid.
+        ConfigurationError: The journal URL or a schedule is invalid.
     """
 
     def __init__(
@@ -143,6 +147,7 @@ class ActorSystem:
         shards: int | None = None,
         entities: Sequence[type[PersistentActor[Any, Any]]] = (),
         dependencies: Sequence[Override] = (),
+        schedules: Mapping[str, SchedulePlan] | None = None,
         owns: bool = True,
         listen: str | None = None,
         advertise: str | None = None,
@@ -162,6 +167,7 @@ class ActorSystem:
         self._entities = tuple(dict.fromkeys(entities))
         self.settings = settings
         self._overrides = overrides_by_dependency(dependencies)
+        self._schedules = None if schedules is None else Declarations(schedules)
         self._owns = owns
         self._listen = listen
         self._advertise = advertise
@@ -264,6 +270,8 @@ class ActorSystem:
             transport=self._transport,
         )
         labels, port = self._labels, None
+        if self._schedules is not None:
+            labels = {**labels, LABEL: self._schedules.label}
         if self._operations:
             port = OperationsPort(self)
             opened.push_async_callback(port.close)
@@ -297,6 +305,9 @@ class ActorSystem:
         self.runner.start()
         opened.push_async_callback(self.runner.close)
         self._start_inbox()
+        if self._schedules is not None:
+            declaring = self._schedules.apply(clustering.cluster, lambda: self.get(Catalog, "all"))
+            self.region.begin_task(declaring, "actorkit.schedules")
         self._stage = ""
         if port is not None:
             port.node_is_started = True

@@ -18,6 +18,7 @@ from actorkit.cli.node import node
 from actorkit.cli.nodes import top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.runs import runs
+from actorkit.cli.schedules import schedules
 from actorkit.errors import ActorkitError
 
 __all__ = ["main"]
@@ -62,6 +63,7 @@ for command in (
     history,
     messages,
     runs,
+    schedules,
     projection,
     letters,
     journal,

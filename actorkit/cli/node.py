@@ -8,10 +8,10 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import click
 import structlog
@@ -21,6 +21,7 @@ from actorkit._util.terminal import printable
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option
 from actorkit.node import ActorSystem, run
+from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.history import RunHistory
 
@@ -41,6 +42,7 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
 @click.command()
 @click.argument("modules", nargs=-1, required=True, metavar="MODULE...")
 @journal_option
+@_option("--schedules", metavar="MODULE:NAME", help="The dict of the declared schedules, such as shop.jobs:SCHEDULES.")
 @_option("--name", help="A name that no other running node has. The default is the host name with a random suffix.")
 @_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
 @_option(
@@ -69,7 +71,7 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     default="info",
     help="The lowest level that is logged.",
 )
-def node(modules: tuple[str, ...], leave_delay_s: float, log_level: str, **options: Any) -> None:
+def node(modules: tuple[str, ...], schedules: str | None, leave_delay_s: float, log_level: str, **options: Any) -> None:
     """Run a node for your entities and workflows.
 
     Each MODULE, such as shop.domain, is imported from the current directory or the Python path. On SIGTERM or Ctrl-C
@@ -81,8 +83,9 @@ def node(modules: tuple[str, ...], leave_delay_s: float, log_level: str, **optio
     logs.configure(json=not os.isatty(2), level=log_level)
     for module in modules:
         _import(_module_name(module))
+    plans = None if schedules is None else _schedules(schedules)
     types = _entity_types(modules)
-    run(_serve(ActorSystem(**options), types, leave_delay_s))
+    run(_serve(ActorSystem(schedules=plans, **options), types, leave_delay_s))
 
 
 def _module_name(given: str) -> str:
@@ -112,6 +115,17 @@ def _import(module: str) -> None:
         raise click.ClickException(f"{module} cannot be imported:\n{_users_traceback(error)}") from error
 
 
+def _schedules(given: str) -> Mapping[str, SchedulePlan]:
+    module, colon, name = given.partition(":")
+    if not colon:
+        raise click.BadParameter("Give a module and a name, such as shop.jobs:SCHEDULES.", param_hint="--schedules")
+    _import(module := _module_name(module))
+    plans = getattr(sys.modules[module], name, None)
+    if not isinstance(plans, Mapping):
+        raise click.ClickException(f"Module {module} has no dict named {name!r}. Check --schedules.")
+    return cast("Mapping[str, SchedulePlan]", plans)
+
+
 def _users_traceback(error: Exception) -> str:
     """Formats an error of an import without the frames of this command and of the import system."""
     frames = error.__traceback__
@@ -122,7 +136,11 @@ def _users_traceback(error: Exception) -> str:
 
 def _entity_types(modules: tuple[str, ...]) -> list[str]:
     """The names of the imported entity types and workflows. A node that cannot run them must not take shards."""
-    types = {name: each for name, each in declared_types(()).items() if each is None or each.cls is not RunHistory}
+    types = {
+        name: each
+        for name, each in declared_types(()).items()
+        if not name.startswith("actorkit.") and (each is None or each.cls is not RunHistory)
+    }
     if not types:
         raise click.ClickException(
             f"No entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "

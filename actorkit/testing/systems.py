@@ -7,7 +7,7 @@ repeated. What runs here must not use threads or sockets, which the loop refuses
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator, Sequence
+from collections.abc import Coroutine, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -22,6 +22,7 @@ from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.schedules import SchedulePlan
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
@@ -71,11 +72,13 @@ class ActorSystems:
         settings: SystemSettings = ALONE,
         shards: int = _SHARDS,
         dependencies: Sequence[Override] = (),
+        schedules: Mapping[str, SchedulePlan] | None = None,
     ) -> ActorSystem:
         """A system that has been started. It is stopped when the test ends, unless the test has done so.
 
         ``journal`` is a new one in memory unless given; give that of a stopped system to go on where it was.
         ``dependencies`` replaces dependencies of steps, as in ``[http.override(client)]``.
+        ``schedules`` declares schedules, as it does for ``ActorSystem``.
         """
         number = len(self._systems) + 1
         system = ActorSystem(
@@ -84,6 +87,7 @@ class ActorSystems:
             shards=shards,
             entities=entities,
             dependencies=dependencies,
+            schedules=schedules,
             settings=settings,
             clock=self.clock,
             randomness=SeededRandomness(stream(self.seed, f"system-{number}")),

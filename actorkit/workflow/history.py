@@ -22,6 +22,7 @@ from actorkit.persistence.commands import command, query
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.workflow.causes import encode_cause
+from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import refusal_as_stored
 from actorkit.workflow.records import (
     PIECE_BYTES,
@@ -310,6 +311,34 @@ class RunHistory(
         elif parent not in state.watchers and len(state.watchers) < _WATCHERS_MAX:
             self.emit(Heard(0, parent))
 
+    @command
+    def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
+        """Sends ``run_ended`` to a schedule or a limit when the run has ended, or the execution with ``seed`` has.
+
+        If the run goes on, a ``probe`` is answered with ``run_continues``, and ``cancel`` cancels it if possible.
+        """
+        if not self._is_observed(observer, seed):
+            return
+        if probe:
+            self.send(run_continues(observer, self._entity.stream, probe))
+        if cancel and not self.state.committed and not _has_cancel(self.state.signals):
+            self.emit(Signalled("", b"", b"", self.context.now_us))
+            self._wake()
+
+    @command
+    def grant(self, observer: str, seed: int, name: str, value: bytes) -> None:
+        """Stores the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
+        if self._is_observed(observer, seed):
+            self.emit(Signalled(name, value, b"", self.context.now_us))
+            self._wake()
+
+    @command
+    def revoke(self, name: str, value: bytes) -> None:
+        """Drops a grant that arrived after the function had stopped waiting for it."""
+        for signal in self.state.signals:
+            if (signal.name, signal.value) == (name, value):
+                self.emit(Heard(signal.number))
+
     @query
     def status(self) -> RunStatus:
         state = self.state
@@ -439,6 +468,9 @@ class RunHistory(
 
     def _begin(self, beginning: Beginning, cause: bytes | None = None) -> None:
         cause = encode_cause(self.context.caused()) if cause is None else cause
+        for observer, observed in self.state.observers.items():
+            if observed:
+                self.send(run_ended(observer, self._entity.stream, observed))
         seed = int(self.context.new_id()[:16], 16) >> 1
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
         self.emit(Began(version, arguments, digest, seed, self.version + 1, self.context.now_us, RULES, cause))
@@ -450,6 +482,18 @@ class RunHistory(
     def _wake_watchers(self) -> None:
         for parent in self.state.watchers:
             self._send(parent, "go_on")
+        for observer, seed in self.state.observers.items():
+            self.send(run_ended(observer, self._entity.stream, seed))
+
+    def _is_observed(self, observer: str, seed: int) -> bool:
+        """Registers an observer. False: the observed execution has ended, and the observer is notified now."""
+        state = self.state
+        if not state.phase or state.is_over or seed not in (0, state.seed):
+            self.send(run_ended(observer, self._entity.stream, seed))
+            return False
+        if observer not in state.observers and len(state.observers) < _WATCHERS_MAX:
+            self.emit(Heard(0, observer=observer, seed=seed))
+        return True
 
     def _send(self, run: str, handler: str, *args: object) -> None:
         self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[handler], args))

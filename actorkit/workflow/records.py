@@ -172,6 +172,10 @@ class Heard(Event):
 
     number: int
     watcher: str = added(default="")
+    observer: str = added(default="")
+    """A schedule or a limit that is notified of the end."""
+    seed: int = added(default=0)
+    """Not 0 if the observer is also notified when the run begins anew."""
 
 
 class Waits(Event):
@@ -244,6 +248,9 @@ class RunState(State):
     compensations: dict[str, str] = field(default_factory=dict[str, str])
     watchers: list[str] = field(default_factory=list[str])
     """Runs that have left memory while they wait for this one."""
+    observers: dict[str, int] = field(default_factory=dict[str, int])
+    """The schedules and limits to notify of the end, each with the seed that it has asked about, or 0."""
+    seed: int = 0
     not_undone: int = 0
     published: int = 0
     said: int = 0
@@ -259,7 +266,8 @@ class RunState(State):
         self._run()
         self.began_at, self.rules, self.told, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.said = False, (), 0
-        self.digest, self.next = event.digest, None
+        self.digest, self.next, self.seed = event.digest, None, event.seed
+        self.observers = {observer: seed for observer, seed in self.observers.items() if not seed}
         self.signals, self.next_signals = self.signals + self.next_signals, []
         self.result = self.refusal = b""
         self.not_undone, self.extended_at, self.rewinds, self.compensations = 0, 0, (), {}
@@ -314,6 +322,8 @@ class RunState(State):
     def hear(self, event: Heard) -> None:
         if event.watcher:
             self.watchers.append(event.watcher)
+        if event.observer:
+            self.observers[event.observer] = event.seed
         self.signals = [signal for signal in self.signals if signal.number != event.number]
         self.next_signals = [signal for signal in self.next_signals if signal.number != event.number]
 
@@ -353,7 +363,7 @@ class RunState(State):
         if event.terminated:
             self.next, self.next_signals = None, []
         if self.next is None:
-            self.watchers = []
+            self.watchers, self.observers = [], {}
 
     def _run(self) -> None:
         self.phase, self.waiting_for, self.wake_us = Phase.RUNNING, (), 0

@@ -45,6 +45,7 @@ PUBLIC_MODULES = (
     "actorkit.projection",
     "actorkit.readmodel",
     "actorkit.remoting",
+    "actorkit.schedules",
     "actorkit.testing",
     "actorkit.testing.checkers",
     "actorkit.testing.journal_crash_spec",

@@ -1,0 +1,197 @@
+"""Cron expressions, their ticks, and the stored plan of a schedule."""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import KW_ONLY, dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import cache
+from itertools import takewhile
+from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, get_args
+
+import msgspec
+
+from actorkit.errors import ConfigurationError
+from actorkit.persistence.encoding import check_size
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.run import digest_of
+
+__all__ = ["Cron", "Overlap", "SchedulePlan", "newest_ticks", "ticks_after", "with_tick"]
+
+P = ParamSpec("P")
+Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
+
+_ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
+_CATCH_UP_MAX: Final = 1_000
+_EXPRESSION_MAX_CHARS: Final = 1_000
+_ARGUMENTS_MAX_BYTES: Final = 250_000
+_FIELDS_WITH_SECONDS: Final = 6
+_SHORTHANDS: Final = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+
+
+class SchedulePlan(msgspec.Struct, frozen=True):
+    """A cron expression with the workflow that it starts. ``Cron.runs`` makes one."""
+
+    expression: str
+    zone: str
+    overlap: str
+    catch_up: int
+    workflow: str
+    arguments: bytes
+    """The encoded arguments after the tick."""
+    digest: bytes
+    """Equal for equal plans, in every process."""
+
+
+@dataclass(frozen=True)
+class Cron:
+    """The times at which a schedule starts runs: ``Cron("30 2 * * *", "Europe/Berlin").runs(report, "eu")``.
+
+    Raises ``ConfigurationError`` for an invalid expression, zone or policy, and for an expression that never matches.
+    """
+
+    expression: str
+    """Five fields (minute, hour, day of month, month, day of week), or a shorthand such as ``@daily``. In UTC, a sixth
+    field in front gives the seconds."""
+    zone: str = "UTC"
+    """The IANA name of the time zone in which the expression is read."""
+    _: KW_ONLY
+    overlap: Overlap = "skip"
+    """What a tick does while the previous run has not ended: it is skipped (``skip``), waits for that run (``queue``),
+    cancels that run and waits for it (``cancel``), or starts at once (``allow``)."""
+    catch_up: int = 1
+    """How many of the newest ticks still start after an outage, from 0 to 1,000. More than 1 needs ``queue`` or
+    ``allow``."""
+
+    def __post_init__(self) -> None:
+        if self.overlap not in get_args(Overlap):
+            raise ConfigurationError(f"overlap={self.overlap!r} is unknown. Use one of {', '.join(get_args(Overlap))}.")
+        if type(self.catch_up) is not int or not 0 <= self.catch_up <= _CATCH_UP_MAX:
+            raise ConfigurationError(
+                f"catch_up={self.catch_up!r} is invalid. Give a number of ticks from 0 to {_CATCH_UP_MAX:,}."
+            )
+        if self.catch_up > 1 and self.overlap in ("skip", "cancel"):
+            raise ConfigurationError(
+                f"catch_up={self.catch_up} starts several runs, which overlap={self.overlap!r} forbids. Use "
+                "overlap='queue' to run them in order, or overlap='allow' to run them together."
+            )
+        for name in ("expression", "zone"):
+            value: object = getattr(self, name)
+            if not isinstance(value, str) or len(value) > _EXPRESSION_MAX_CHARS:
+                raise ConfigurationError(
+                    f"The {name} of a Cron is a str of at most {_EXPRESSION_MAX_CHARS:,} characters, not {value!r:.60}."
+                )
+        if next(ticks_after(self.expression, self.zone, _ANY_TICK), None) is None:
+            raise ConfigurationError(f"The cron expression {self.expression!r} never matches. Check its day and month.")
+
+    def ticks(self, after: datetime) -> Iterator[datetime]:
+        """Yield the ticks later than ``after``, in UTC. Raises ``ValueError`` if ``after`` has no time zone."""
+        if after.utcoffset() is None:
+            raise ValueError("`after` has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
+        return ticks_after(self.expression, self.zone, after.astimezone(UTC))
+
+    def runs(
+        self, workflow: Workflow[Concatenate[datetime, P], Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> SchedulePlan:
+        """Return the plan to start ``workflow`` at each tick, with the tick in UTC and then these arguments.
+
+        Raises ``TypeError`` if the arguments do not fit the workflow or exceed 250 KB.
+        """
+        if not isinstance(workflow, Workflow):  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
+        try:
+            bound = workflow.signature.bind((_ANY_TICK, *args), kwargs)
+        except TypeError as error:
+            raise TypeError(
+                f"{error}. A scheduled workflow takes the tick first, as in "
+                f"`async def {workflow.name}(run: Run, tick: datetime, ...)`, and then the arguments of runs()."
+            ) from error
+        members = _members(workflow.signature.encode(bound))
+        del members[_tick_parameter(workflow)]
+        arguments = msgspec.msgpack.encode(members)
+        check_size(f"the scheduled arguments of {workflow.name}", arguments, _ARGUMENTS_MAX_BYTES)
+        fields = " ".join(self.expression.split()), self.zone, self.overlap, self.catch_up, workflow.name
+        # The encoded arguments would not do for the digest: the order of a set differs between processes.
+        return SchedulePlan(*fields, arguments, digest_of((*fields, list(members), bound[1:])))
+
+
+def with_tick(workflow: Workflow[..., Any], arguments: bytes, tick: datetime) -> bytes:
+    """Return all encoded arguments of one scheduled run."""
+    return msgspec.msgpack.encode({_tick_parameter(workflow): tick, **_members(arguments)})
+
+
+def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetime]:
+    """Yield the ticks later than ``after``, ascending. Both are in UTC. Raises ``ConfigurationError``."""
+    from cronsim import CronSim, CronSimError
+
+    fields = _SHORTHANDS.get(expression.strip().lower(), expression)
+    if len(fields.split()) == _FIELDS_WITH_SECONDS and zone != "UTC":
+        raise ConfigurationError(
+            f"The cron expression {expression!r} has a field for seconds, which works only in UTC: in {zone!r:.60} "
+            "a clock change would skip or repeat ticks. Use five fields, or the zone 'UTC'."
+        )
+    start = after.astimezone(_zone(zone))
+    try:
+        found = CronSim(fields, start)
+    except (CronSimError, ValueError, TypeError, AssertionError) as error:
+        # cronsim raises the other three for some mixtures of `#`, `L` and `/`.
+        cause = error if isinstance(error, CronSimError) else "Bad field"
+        raise ConfigurationError(
+            f"The cron expression {expression!r} is invalid: {cause}. Give minute, hour, day of month, month and day "
+            "of week, as in '30 2 * * MON-FRI'."
+        ) from None
+    for local in found:
+        # In the hour that repeats in autumn, cronsim can return a time in the past.
+        if (tick := local.astimezone(UTC)) > after:
+            yield (after := tick)
+
+
+def newest_ticks(expression: str, zone: str, first: datetime, now: datetime, count: int) -> list[datetime]:
+    """Return the newest ``count`` ticks from the tick ``first`` until ``now``, ascending.
+
+    The search window grows backwards from ``now``, so a long outage does not cost more than a short one.
+    """
+    window = timedelta(minutes=1)
+    while True:
+        since = max(first, now - window)
+        found = deque([first] if since == first else [], maxlen=count)
+        found += takewhile(lambda tick: tick <= now, ticks_after(expression, zone, since))
+        if len(found) == count or since == first:
+            return list(found)
+        window *= 4
+
+
+@cache
+def _zone(name: str) -> tzinfo:
+    """Load a zone once, so that a declared ``Cron`` reads no file later."""
+    if name == "UTC":
+        return UTC
+    from zoneinfo import ZoneInfo
+
+    try:
+        if name in ("localtime", "posixrules"):
+            raise KeyError(name)  # These files differ between machines.
+        return ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise ConfigurationError(
+            f"The time zone {name!r:.60} is unknown. Use an IANA name such as 'Europe/Berlin'. If the name is right, "
+            "install the package tzdata."
+        ) from None
+
+
+def _members(arguments: bytes) -> dict[str, msgspec.Raw]:
+    return msgspec.msgpack.decode(arguments, type=dict[str, msgspec.Raw])
+
+
+def _tick_parameter(workflow: Workflow[..., Any]) -> str:
+    return next(iter(list(inspect.signature(workflow.function).parameters)[1:]), "tick")

@@ -1,0 +1,252 @@
+"""The entity of one schedule.
+
+One commit consumes the reminder of a tick, sends the start of its run and sets the next reminder. The run is named
+after the tick. So each tick starts one run, whichever nodes fail.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from actorkit.errors import ConfigurationError, Rejected
+from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.commands import command, query
+from actorkit.schedules.cron import SchedulePlan, newest_ticks, ticks_after, with_tick
+from actorkit.schedules.timetable import (
+    DECLARED,
+    Blocked,
+    Paused,
+    Planned,
+    Resumed,
+    RunFinished,
+    RunStarted,
+    ScheduleStatus,
+    Skipped,
+    Tick,
+    Ticked,
+    Timetable,
+    Triggered,
+)
+from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.names import start_call, workflow_named
+from actorkit.workflow.texts import storable
+
+__all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
+
+SCHEDULE_TYPE: Final = "actorkit.schedule"
+ID_MAX_CHARS: Final = 220
+"""Leaves room for the tick in the id of a run."""
+_ON_TIME: Final = timedelta(minutes=1)
+"""A tick that is handled later than this counts as missed, and ``catch_up`` decides about it."""
+_ON_TIME_TICKS_MAX: Final = 61
+_TRIGGERS_MAX: Final = 100
+_STARTS_AT_ONCE: Final = 50
+_RETRY_MIN, _RETRY_MAX = timedelta(seconds=5), timedelta(minutes=10)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Schedule(
+    PersistentActor[
+        Timetable, Planned | Paused | Resumed | Ticked | Triggered | Skipped | RunStarted | RunFinished | Blocked
+    ],
+    name=SCHEDULE_TYPE,
+):
+    """A schedule: ``await system.get(Schedule, "customer-7").set(Cron("0 9 * * MON").runs(digest, "customer-7"))``.
+
+    Each tick starts the run ``<schedule id>@<tick in UTC>``. A schedule that is passed to ``ActorSystem`` as
+    ``nightly`` has the id ``declared:nightly``.
+    """
+
+    __keep__ = timedelta(days=7)
+    __checkpoint_every__ = 200
+
+    @command
+    def set(self, plan: SchedulePlan | None) -> None:
+        """Create or change the schedule, or remove it with ``None``. Runs that have started continue.
+
+        Setting the same plan again does nothing, and a paused schedule stays paused. Raises ``Rejected`` if the id
+        starts with ``declared:`` or has more than 220 characters.
+        """
+        if self.entity_id.startswith(DECLARED):
+            raise Rejected(
+                f"The id {self.entity_id!r} belongs to a schedule that is declared in code. Change or remove it in "
+                "ActorSystem(schedules=...), or pause it."
+            )
+        if len(self.entity_id) > ID_MAX_CHARS:
+            raise Rejected(f"The id of a schedule has at most {ID_MAX_CHARS} characters. Use a shorter one.")
+        self._set(plan)
+
+    @command
+    def pause(self) -> None:
+        """Start no runs until ``resume``. Raises ``Rejected`` if the schedule does not exist."""
+        self._plan()
+        if not self.state.paused:
+            self._skip(self._waiting_ticks(), "the schedule was paused")
+            self.emit(Paused())
+            self.forget("tick")
+
+    @command
+    def resume(self) -> None:
+        """Continue with the next tick. The ticks during the pause do not start.
+
+        Raises ``Rejected`` if the schedule does not exist.
+        """
+        plan = self._plan()
+        if self.state.paused:
+            self.emit(Resumed(self._next_tick(plan)))
+            self._remind_of_tick()
+
+    @command
+    def trigger(self) -> str:
+        """Start an extra run, also while the schedule is paused, and return the id that the run will have.
+
+        The run is never skipped. Unless ``overlap`` is ``allow``, it starts after the previous run has ended. Raises
+        ``Rejected`` if the schedule does not exist or 100 triggered runs are waiting.
+        """
+        self._plan()
+        state, at = self.state, self.context.now
+        if sum(tick.is_manual for tick in state.waiting) >= _TRIGGERS_MAX:
+            raise Rejected(
+                f"Schedule {self.entity_id!r} has {_TRIGGERS_MAX} triggered runs waiting. Trigger it again later."
+            )
+        if state.triggered_at is not None:
+            at = max(at, state.triggered_at + timedelta(microseconds=1))
+        self.emit(Triggered(at))
+        self._start_waiting()
+        return Tick(at, is_manual=True).run_id(self.entity_id)
+
+    @query
+    def status(self) -> ScheduleStatus | None:
+        """Return the plan and the progress, or ``None`` if the schedule does not exist."""
+        return self.state.status(self.entity_id)
+
+    # The remaining commands are internal.
+
+    @command
+    def declare(self, plan: SchedulePlan | None) -> None:
+        """Internal: applies a declaration."""
+        self._set(plan)
+
+    @command
+    def tick(self) -> None:
+        """Internal: handles the ticks that are due."""
+        # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
+        self.context.call.trace = NO_TRACE
+        if self.state.plan is not None:
+            self._collect_ticks()
+            self._start_waiting()
+            self._remind_of_tick()
+
+    @command
+    def run_ended(self, run: str, seed: int) -> None:
+        """Internal: a run of this schedule has ended."""
+        if self.state.may_be_running and run == self.state.last_run:
+            self.context.call.trace = NO_TRACE
+            self.emit(RunFinished(run))
+            self._start_waiting()
+
+    @command
+    def run_continues(self, run: str, probe: int) -> None:
+        """Internal: a run was still going after the time ``probe``."""
+        plan = self.state.plan
+        if plan is not None and plan.overlap == "skip" and run == self.state.last_run:
+            until = _EPOCH + timedelta(microseconds=probe)
+            self._skip([tick for tick in self._waiting_ticks() if tick <= until], f"{run} had not ended")
+
+    def _plan(self) -> SchedulePlan:
+        if self.state.plan is None:
+            raise Rejected(f"Schedule {self.entity_id!r} does not exist. `actorkit schedules` lists all schedules.")
+        return self.state.plan
+
+    def _set(self, plan: SchedulePlan | None) -> None:
+        old = self.state.plan
+        if plan is None:
+            if old is not None:
+                self._remove()
+        elif old is None or old.digest != plan.digest:
+            try:
+                due = self._next_tick(plan)
+            except ConfigurationError as error:
+                raise Rejected(str(error)) from error
+            # A tick that came due under the old plan is not lost. It starts with the new arguments.
+            self._collect_ticks()
+            self.emit(Planned(plan, None if self.state.paused else due))
+            self._start_waiting()
+            self._remind_of_tick()
+
+    def _remove(self) -> None:
+        self._skip(self._waiting_ticks(), "the schedule was removed")
+        self.emit(Resumed(None), Planned(None, None))
+        self.forget("tick")
+
+    def _next_tick(self, plan: SchedulePlan) -> datetime | None:
+        return next(ticks_after(plan.expression, plan.zone, self.context.now), None)
+
+    def _remind_of_tick(self) -> None:
+        if self.state.due is not None:
+            self.remind("tick", self.tick(), at=self.state.due)
+
+    def _waiting_ticks(self) -> list[datetime]:
+        return [tick.at for tick in self.state.waiting if not tick.is_manual]
+
+    def _skip(self, ticks: list[datetime], reason: str) -> None:
+        if ticks:
+            self.emit(Skipped(tuple(ticks), reason))
+            self.context.log.info("schedule.skipped", tick=ticks[-1].isoformat(), why=reason)
+
+    def _collect_ticks(self) -> None:
+        """Move the due ticks to the waiting ones, as far as the catch-up and overlap policies keep them."""
+        plan, due, now = self.state.plan, self.state.due, self.context.now
+        if plan is None or due is None or due > now:
+            return
+        on_time_max = _ON_TIME_TICKS_MAX if plan.overlap == "allow" else 1
+        ticks = newest_ticks(plan.expression, plan.zone, due, now, max(plan.catch_up, on_time_max))
+        count = max(plan.catch_up, sum(now - tick <= _ON_TIME for tick in ticks))
+        kept = ticks[-count:] if count else []
+        if kept[:1] != [due]:
+            self._skip([due], f"missed, with all ticks before {(kept[0] if kept else now):%Y-%m-%dT%H:%M:%SZ}")
+        self.emit(Ticked(tuple(kept), self._next_tick(plan)))
+        self._skip(self._waiting_ticks()[: -max(count, 1)], "a newer tick took its place")
+
+    def _start_waiting(self) -> None:
+        """Start the waiting runs that may start. Otherwise ask the previous run, whose end may be unreported."""
+        state, plan = self.state, self.state.plan
+        if plan is None:
+            return
+        for _ in range(_STARTS_AT_ONCE):
+            if not state.waiting:
+                return
+            if state.may_be_running and plan.overlap != "allow":
+                probe = self.context.now_us if plan.overlap == "skip" else 0
+                self._observe(state.last_run, probe=probe, cancel=plan.overlap == "cancel")
+                return
+            if not self._start(plan, state.waiting[0]):
+                return
+        self.remind("start", self.tick(), after=timedelta())
+
+    def _start(self, plan: SchedulePlan, tick: Tick) -> bool:
+        id = tick.run_id(self.entity_id)
+        try:
+            workflow = workflow_named(plan.workflow)
+            start = start_call(workflow, id, with_tick(workflow, plan.arguments, tick.at))
+        except (LookupError, TypeError) as error:
+            # The tick keeps waiting: in a rolling release, another node will soon have the right code.
+            problem = storable(f"{plan.workflow} cannot be started: {error}")
+            if problem != self.state.problem:
+                self.emit(Blocked(problem))
+                self.context.log.warning("schedule.blocked", why=problem)
+            self.remind("start", self.tick(), after=min(max((self.context.now - tick.at) / 4, _RETRY_MIN), _RETRY_MAX))
+            return False
+        run = f"{plan.workflow}/{id}"
+        self.send(start)
+        self.emit(RunStarted(tick, run))
+        if plan.overlap != "allow":
+            self._observe(run)
+        return True
+
+    def _observe(self, run: str, *, probe: int = 0, cancel: bool = False) -> None:
+        arguments = f"{SCHEDULE_TYPE}/{self.entity_id}", 0, probe, cancel
+        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS["observe"], arguments))

@@ -1,0 +1,184 @@
+"""The events and the state of a schedule."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from actorkit.persistence.events import Event, field
+from actorkit.persistence.state import State, applies
+from actorkit.schedules.cron import SchedulePlan
+
+__all__ = [
+    "DECLARED",
+    "Blocked",
+    "Paused",
+    "Planned",
+    "Resumed",
+    "RunFinished",
+    "RunStarted",
+    "ScheduleStatus",
+    "Skipped",
+    "Tick",
+    "Ticked",
+    "Timetable",
+    "Triggered",
+]
+
+DECLARED: Final = "declared:"
+"""The id prefix of the schedules that a program passes to ``ActorSystem``."""
+
+
+class ScheduleStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The plan and the progress of one schedule. Times are in UTC."""
+
+    id: str
+    """The id for ``system.get(Schedule, id)``. A schedule that is declared in code has the prefix ``declared:``."""
+    workflow: str
+    expression: str
+    zone: str
+    overlap: str
+    catch_up: int
+    paused: bool
+    next_tick: datetime | None
+    """``None`` while the schedule is paused. It lies in the past if no node is running."""
+    last_run: str
+    """The newest run, as ``workflow/id``; empty before the first."""
+    last_run_phase: str = ""
+    """The phase of that run. Only ``list_schedules`` and ``read_schedule`` fill it in."""
+    waiting: tuple[datetime, ...]
+    """The ticks that are due and whose runs have not started."""
+    started: int
+    """The number of runs started."""
+    last_skip: str
+    """The newest skipped tick and the reason."""
+    problem: str
+    """Why the schedule starts no runs; empty if nothing is wrong."""
+
+
+class Tick(msgspec.Struct, frozen=True):
+    at: datetime
+    is_manual: bool = False
+
+    def run_id(self, schedule: str) -> str:
+        # The microseconds keep a triggered run apart from that of a tick in the same second.
+        return f"{schedule}@{self.at:%Y-%m-%dT%H:%M:%S}{f'.{self.at:%f}' if self.is_manual else ''}Z"
+
+
+class Planned(Event):
+    plan: SchedulePlan | None
+    due: datetime | None
+
+
+class Paused(Event):
+    pass
+
+
+class Resumed(Event):
+    due: datetime | None
+
+
+class Ticked(Event):
+    ticks: tuple[datetime, ...]
+    due: datetime | None
+
+
+class Triggered(Event):
+    at: datetime
+
+
+class Skipped(Event):
+    ticks: tuple[datetime, ...]
+    reason: str
+
+
+class RunStarted(Event):
+    tick: Tick
+    run: str
+
+
+class RunFinished(Event):
+    run: str
+
+
+class Blocked(Event):
+    problem: str
+
+
+class Timetable(State):
+    plan: SchedulePlan | None = None
+    paused: bool = False
+    due: datetime | None = None
+    waiting: list[Tick] = field(default_factory=list[Tick])
+    last_run: str = ""
+    may_be_running: bool = False
+    """True until ``last_run`` has reported its end."""
+    triggered_at: datetime | None = None
+    started: int = 0
+    last_skip: str = ""
+    problem: str = ""
+
+    @applies(Planned)
+    def set_plan(self, event: Planned) -> None:
+        self.plan, self.due, self.problem = event.plan, event.due, ""
+
+    @applies(Paused)
+    def pause(self, _: Paused) -> None:
+        self.paused, self.due = True, None
+
+    @applies(Resumed)
+    def resume(self, event: Resumed) -> None:
+        self.paused, self.due = False, event.due
+
+    @applies(Ticked)
+    def tick(self, event: Ticked) -> None:
+        self.waiting += map(Tick, event.ticks)
+        self.due = event.due
+
+    @applies(Triggered)
+    def trigger(self, event: Triggered) -> None:
+        self.waiting.append(Tick(event.at, is_manual=True))
+        self.triggered_at = event.at
+
+    @applies(Skipped)
+    def skip(self, event: Skipped) -> None:
+        skipped = set(event.ticks)
+        self.waiting = [tick for tick in self.waiting if tick.is_manual or tick.at not in skipped]
+        self.last_skip = f"{event.ticks[-1]:%Y-%m-%dT%H:%M:%SZ}: {event.reason}"
+        self.problem = self.problem if self.waiting else ""
+
+    @applies(RunStarted)
+    def start(self, event: RunStarted) -> None:
+        self.waiting.remove(event.tick)
+        self.last_run, self.may_be_running, self.problem = event.run, True, ""
+        self.started += 1
+
+    @applies(RunFinished)
+    def finish(self, _: RunFinished) -> None:
+        self.may_be_running = False
+
+    @applies(Blocked)
+    def block(self, event: Blocked) -> None:
+        self.problem = event.problem
+
+    def status(self, id: str) -> ScheduleStatus | None:
+        plan = self.plan
+        if plan is None:
+            return None
+        return ScheduleStatus(
+            id=id,
+            workflow=plan.workflow,
+            expression=plan.expression,
+            zone=plan.zone,
+            overlap=plan.overlap,
+            catch_up=plan.catch_up,
+            paused=self.paused,
+            next_tick=self.due,
+            last_run=self.last_run,
+            waiting=tuple(tick.at for tick in self.waiting),
+            started=self.started,
+            last_skip=self.last_skip,
+            problem=self.problem,
+        )

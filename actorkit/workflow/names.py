@@ -1,0 +1,36 @@
+"""Finds a workflow by its name, for code that stores the name and starts a run later."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, cast
+
+from actorkit.persistence.calls import NOWHERE
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.history import RunHistory
+
+__all__ = ["start_call", "workflow_named"]
+
+
+def workflow_named(name: str) -> Workflow[..., Any]:
+    """Return the workflow that this program has declared under ``name``.
+
+    Use it where the name is data, as in ``system.get(workflow_named(listed.workflow), listed.id)``. Raises
+    ``LookupError`` if the program has no workflow of this name, or several.
+    """
+    found = [runs.workflow for runs in RunHistory.__subclasses__() if getattr(runs.workflow, "name", None) == name]
+    if not found:
+        raise LookupError(f"This program has no workflow named {name!r}. Import the module that declares it.")
+    if len(found) > 1:
+        raise LookupError(f"This program has {len(found)} workflows named {name!r}. Give each its own name.")
+    return cast("Workflow[..., Any]", found[0])
+
+
+def start_call(workflow: Workflow[..., Any], id: str, arguments: bytes) -> Coroutine[Any, Any, bool]:
+    """Make the message that starts a run from stored arguments. The run gets the workflow's current version.
+
+    Raises ``TypeError`` if the arguments no longer fit the workflow.
+    """
+    signature = workflow.signature
+    start = signature.taking_bound(workflow.reference(NOWHERE, id).start)
+    return cast("Coroutine[Any, Any, bool]", start(*signature.decode_sent(arguments, b"")))

@@ -1,0 +1,38 @@
+"""The messages by which a run tells a schedule or a limit that it has ended."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import NOWHERE, Call, Handler
+from actorkit.persistence.signatures import Signature
+
+__all__ = ["Observer", "run_continues", "run_ended"]
+
+
+class Observer(Protocol):
+    """The commands of an entity that sends ``observe`` to runs."""
+
+    def run_ended(self, run: str, seed: int) -> None:
+        """The run has ended. If ``seed`` is not 0, the execution with this seed has ended."""
+
+    def run_continues(self, run: str, probe: int) -> None:
+        """The run had not ended when it received ``probe``."""
+
+
+def _handler(method: Callable[..., None]) -> Handler:
+    return Handler("command", Signature(Observer.__name__, method, {}), method.__name__, method)
+
+
+_ENDED: Final = _handler(Observer.run_ended)
+_CONTINUES: Final = _handler(Observer.run_continues)
+
+
+def run_ended(observer: str, run: str, seed: int) -> Call[Any]:
+    return Call(NOWHERE, PersistenceId.parse(observer), _ENDED, (run, seed))
+
+
+def run_continues(observer: str, run: str, probe: int) -> Call[Any]:
+    return Call(NOWHERE, PersistenceId.parse(observer), _CONTINUES, (run, probe))

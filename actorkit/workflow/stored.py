@@ -1,0 +1,22 @@
+"""Reads the current state of built-in entities and runs from the journal. No node has to be running."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeVar, cast
+
+from actorkit.journal.protocols import Store
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.recovery import recover
+from actorkit.persistence.state import State
+
+__all__ = ["stored_state"]
+
+S = TypeVar("S", bound=State)
+
+_PAGE_EVENTS: Final = 1_000
+
+
+async def stored_state(store: Store, cls: type[PersistentActor[S, Any]], stream: str) -> S:
+    """Return the state after the newest event of ``stream``, or the empty state if it has no events."""
+    return cast("S", (await recover(store, entity_type_of(cls), stream, page_events=_PAGE_EVENTS)).state)
