@@ -38,7 +38,6 @@ from actorkit.journal.protocols import (
     Gone,
     Held,
     NewEvent,
-    Origin,
     Presence,
     Recorded,
     Refused,
@@ -49,6 +48,7 @@ from actorkit.journal.protocols import (
     ShardStatus,
     StoredForms,
     StoredSnapshot,
+    StreamOrigin,
     StreamStart,
 )
 from actorkit.journal.removal import Gap, Gaps, PendingOrigin, Removal
@@ -512,7 +512,7 @@ class MemoryJournal:
 
     # ------------------------------------------------------------------------------------------------------ removal
 
-    def _add_origin(self, append: Append, origin: Origin) -> None:
+    def _add_origin(self, append: Append, origin: StreamOrigin) -> None:
         stream = append.stream
         self._origins.setdefault(stream, {})[origin.sequence] = append.time_us, True
         if origin.deletes:

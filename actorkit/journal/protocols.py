@@ -53,7 +53,6 @@ __all__ = [
     "Lane",
     "MemberStore",
     "NewEvent",
-    "Origin",
     "Posted",
     "Presence",
     "Recorded",
@@ -72,6 +71,7 @@ __all__ = [
     "StoredEvent",
     "StoredForms",
     "StoredSnapshot",
+    "StreamOrigin",
     "StreamStart",
     "Taken",
 ]
@@ -180,7 +180,7 @@ class EventForm(NamedTuple):
     """The number of the program that has stored it first, as ``enter_release`` gives it."""
 
 
-class Origin(NamedTuple):
+class StreamOrigin(NamedTuple):
     """Says that an event of the append replaces all earlier ones of its stream. See ``actorkit.journal.removal``."""
 
     sequence: int
@@ -229,7 +229,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The forms of its events that may not be stored yet. One that is there already stays as it is."""
     run: RunNote | None = None
     """The stream's row in the table of runs from now on; ``None``: what it said before, if anything."""
-    origin: Origin | None = None
+    origin: StreamOrigin | None = None
     """Only for a ``RemovalStore``, and only after ``use_feature``."""
 
 

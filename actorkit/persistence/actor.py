@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, 
 from actorkit._compat.declarations import may_hide
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import NewEvent, Reminder, Sending
+from actorkit.journal.protocols import NewEvent, Reminder, Sending, StreamOrigin
 from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.deciding import Decider, Decision
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.events import Event
+from actorkit.persistence.origins import DELETED, Checkpoint, Deleted
 from actorkit.persistence.state import State
 
 __all__ = ["PersistentActor"]
@@ -56,6 +57,8 @@ class PersistentActor(Generic[S, E]):
 
     _entity: Decider
     __size_is_limited__: ClassVar[bool] = True
+    __keep__: ClassVar[timedelta | None] = None
+    """For built-in entities: the age of a checkpoint or deletion at which the records before it are removed."""
 
     if TYPE_CHECKING:
 
@@ -146,6 +149,8 @@ class PersistentActor(Generic[S, E]):
         for event in events:
             cls = type(event)
             if cls not in entity_type.events:
+                if cls is Deleted:
+                    raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
                 raise DeclarationError(
                     f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare: it emits "
                     "instances of the classes in PersistentActor[State, Events]"
@@ -262,6 +267,49 @@ class PersistentActor(Generic[S, E]):
         """
         self.__deciding("forgets reminders").reminders[name] = Reminder(name, 0)
 
+    def delete(self) -> None:
+        """Delete this entity, by appending the built-in event ``Deleted``.
+
+        The state becomes empty at once. The entity's snapshots and reminders are removed when the command is stored,
+        and its published values and ``Table`` rows disappear. Messages that it has sent are still delivered. The id
+        can be used again, in the same command or a later one, and ``version`` keeps counting.
+
+        The earlier events stay in the journal, and so do their idempotency keys. A late retry of an earlier command
+        therefore gets its original reply and does not bring the entity back.
+
+        If the class has its own command named ``delete``, call ``super().delete()``.
+
+        Raises:
+            RuntimeError: It was called outside a command.
+        """
+        decision, entity = self.__deciding("deletes the entity"), self._entity
+        self.__count(decision, DELETED.payload)
+        decision.events.append(DELETED)
+        decision.reminders.clear()
+        entity.entity_type.appliers[Deleted](entity.state, None)
+        entity.sequence += 1
+        decision.stream_origin, decision.feature = StreamOrigin(entity.sequence, deletes=True), "deletion"
+
+    def __checkpoint__(self) -> bool:
+        """For built-in entities: appends the whole state as an event, so that ``__keep__`` can remove earlier ones.
+
+        Returns false, and does nothing, if the state is too large for an event or the journal refuses retention.
+        """
+        decision, entity = self.__deciding("writes checkpoints"), self._entity
+        entity_type = entity.entity_type
+        if not entity.may_use("retention"):
+            return False
+        try:
+            payload, _ = entity_type.codec.encode(Checkpoint(entity_type.state_encoding.encode(entity.state)))
+        except DeclarationError:
+            return False
+        self.__count(decision, payload)
+        decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))
+        entity.sequence += 1
+        decision.stream_origin = StreamOrigin(entity.sequence, deletes=decision.feature == "deletion")
+        decision.feature = decision.feature or "retention"
+        return True
+
     def __count(self, decision: Decision, stored: bytes) -> None:
         decision.size_bytes += len(stored) + _RECORD_BYTES
         if decision.size_bytes > _COMMAND_MAX_BYTES:
@@ -284,7 +332,7 @@ class PersistentActor(Generic[S, E]):
 
 _OWN_NAMES: Final = frozenset(
     name for cls in (PersistentActor, EntityReference) for name in vars(cls) if not name.startswith("__")
-)
+) - {"delete"}
 """Names that the library uses, in actors or in references to them."""
 
 

@@ -18,7 +18,7 @@ import msgspec
 from actorkit import logs
 from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected
 from actorkit.ids import Origin, PersistenceId, Trace, event_link
-from actorkit.journal.protocols import NewEvent, Reminder, RunNote, Sending, Settlement
+from actorkit.journal.protocols import Feature, NewEvent, Reminder, RunNote, Sending, Settlement, StreamOrigin
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import check_size
@@ -40,6 +40,10 @@ class Decider(Protocol):
 
     def new_id(self) -> str:
         """32 hexadecimal digits that nobody else gets."""
+        ...
+
+    def may_use(self, feature: Feature) -> bool:
+        """False if the journal is known to refuse the feature."""
         ...
 
     def check_lane(self, target: str) -> None:
@@ -75,6 +79,10 @@ class Decision(msgspec.Struct, eq=False):
     over: bool = False
     effects: Sequence[Callable[[], None]] = ()
     """Messages to plain actors (deprecated), which leave with the reply."""
+    stream_origin: StreamOrigin | None = None
+    """The last deletion or checkpoint among the events."""
+    feature: Feature | None = None
+    """The feature that the journal must use before the decision is stored."""
     nested_context: dict[str, str] | None = None
     """The context inside an ``actorkit.context`` block of the handler."""
 

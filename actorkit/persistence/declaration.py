@@ -18,8 +18,9 @@ from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.events import Event, EventCodec
+from actorkit.persistence.events import Event
 from actorkit.persistence.forms import Form, form_of, stored_form
+from actorkit.persistence.origins import ORIGIN_NAMES, Deleted, EntityCodec, origin_appliers
 from actorkit.persistence.published import Published
 from actorkit.persistence.signatures import Signature
 from actorkit.persistence.state import State
@@ -29,6 +30,7 @@ __all__ = ["NO_EVENT", "EntityType", "entity_type_of", "state_and_events"]
 NO_EVENT: Final = NewEvent("", 0, b"")
 """The record of a command that has sent or set something without an event: so it has its place in the stream, by which
 a repetition is recognised."""
+_DELETED_KIND: Final = Deleted.event_name, Deleted.event_version
 
 
 class EntityType:
@@ -47,9 +49,13 @@ class EntityType:
         self.cls = cls
         self.name = name
         self.state = state
+        events = tuple(event for event in events if event is not Deleted)
         self.events = frozenset(events)
         self._check_state(cls, state, events)
-        self.codec = EventCodec(dict.fromkeys((*events, *state.appliers)))
+        self.state_encoding = Encoding(state, f"a field of {state.__qualname__} cannot be stored")
+        self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
+        self.appliers = state.appliers | origin_appliers(state, self.state_encoding)
+        """The function that applies each event, the built-in ones included."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}
@@ -73,7 +79,7 @@ class EntityType:
                 self.published[method] = member
         self._known = {
             (event.event_name, event.event_version): (self.codec.encodings[event].decode, apply)
-            for event, apply in state.appliers.items()
+            for event, apply in self.appliers.items()
         }
         self._known["", 0] = _nothing, _nothing
         """The decoder and the applier of each event in its current version, without a detour."""
@@ -85,7 +91,10 @@ class EntityType:
                     f"{cls.__qualname__} declares the event {event.__qualname__}, but {state.__qualname__} does not "
                     f"apply it: give the state a method marked with @applies({event.__name__})"
                 )
-        Encoding(state, f"a field of {state.__qualname__} cannot be stored")
+        if Deleted in state.appliers:
+            raise DeclarationError(
+                f"{state.__qualname__} applies actorkit.Deleted, which always empties the state. Remove the method."
+            )
         try:
             state()
         except TypeError as error:
@@ -117,21 +126,29 @@ class EntityType:
         """Folds as ``fold_page`` does, for events that are at hand one by one."""
         self.fold_page(state, stream, EventPage.of(events), after)
 
-    def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> None:
+    def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:
         """Applies events as they were read, the first of which follows the event with sequence ``after``.
+
+        Events before a deletion are skipped. Returns the number of the others.
 
         Raises ``EventError`` for one that cannot be used, ``JournalCorrupt`` for a gap.
         """
-        sequences, kinds = page.sequences, page.kinds
+        sequences, kinds, payloads = page.sequences, page.kinds, page.payloads
         if not sequences:
-            return
+            return 0
+        is_uniform = kinds.count(kinds[0]) == len(kinds)
+        if not is_uniform and _DELETED_KIND in kinds:
+            start = len(kinds) - 1 - kinds[::-1].index(_DELETED_KIND)
+            sequences, kinds, payloads = sequences[start:], kinds[start:], payloads[start:]
+        if sequences[0] > after + 1 and kinds[0][0] in ORIGIN_NAMES:
+            after = sequences[0] - 1
         if list(sequences) != list(range(after + 1, after + 1 + len(sequences))):
             before, sequence = next(pair for pair in enumerate(sequences, after) if pair[1] != pair[0] + 1)
             raise JournalCorrupt(f"{stream} has event {sequence} after event {before}: events are missing or doubled")
-        left = iter(page.payloads)
+        left = iter(payloads)
         known = self._known.get(kinds[0])
         try:
-            if known is not None and kinds.count(kinds[0]) == len(kinds):
+            if known is not None and is_uniform:
                 decode, apply = known
                 for payload in left:
                     apply(state, decode(payload))
@@ -147,9 +164,9 @@ class EntityType:
         except Exception as error:  # noqa: BLE001 - raised below
             failure = error
         else:
-            return
-        number = len(page.payloads) - length_hint(left) - 1
-        sequence, (name, version), payload = sequences[number], kinds[number], page.payloads[number]
+            return len(payloads)
+        number = len(payloads) - length_hint(left) - 1
+        sequence, (name, version), payload = sequences[number], kinds[number], payloads[number]
         # If it is the event that is no good, this says what is wrong with it.
         self.codec.decode(name, version, payload, stream=stream, sequence=sequence)
         why = f"applying it to {self.state.__qualname__} failed: {failure!r}"

@@ -30,13 +30,14 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Append, Appended, AppendResult, Fenced, Gone, Lane, Refused
+from actorkit.journal.protocols import Append, Appended, AppendResult, Feature, Fenced, Gone, Lane, Refused
 from actorkit.logs import here
 from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
+from actorkit.persistence.origins import DELETED
 from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.repetitions import Repetitions, first_answer
@@ -107,6 +108,9 @@ class Entity:
 
     def new_id(self) -> str:
         return self.services.randomness.token(16).hex()
+
+    def may_use(self, feature: Feature) -> bool:
+        return self.services.features.may_try(feature)
 
     def check_lane(self, target: str) -> None:
         self.services.check_lane(self.shard.number, self.stream, target)
@@ -258,11 +262,22 @@ class Entity:
             reply = decision.reply if decision.settles is None else None
             answer = Answer(caller, reply, None, self.sequence, append, False, is_last)
             answer.effects = decision.effects
-            if events and self.entity_type.published:
-                answer.views = [(name, view.shown(self.actor)) for name, view in self.entity_type.published.items()]
+            if events and (published := self.entity_type.published):
+                is_deleted = events[-1] is DELETED
+                answer.views = [
+                    (name, None if is_deleted else view.shown(self.actor)) for name, view in published.items()
+                ]
         except Exception as error:  # noqa: BLE001 - what cannot be stored or shown is the handler's failure
             self._fail(decision, caller, decision.failure(error))
             return
+        if decision.feature is not None:
+            if not services.features.is_on(decision.feature):
+                # The handler has changed the state. The successor turns the feature on and handles the call again.
+                self._hold(replace(answer, lost=True, feature=decision.feature))
+                self.end(doubt=False)
+                return
+            if decision.feature == "deletion":
+                self._discard_snapshots()
         for event in events:
             self.size_bytes += len(event.payload)
             services.states_bytes += len(event.payload)
@@ -274,6 +289,14 @@ class Entity:
                 self._resize(len(answer.snapshot.payload))
             self.snapshot_at = next_snapshot(self.sequence, self.size_bytes, services.settings.snapshot_every_events)
         self._submit(answer, append)
+
+    def _discard_snapshots(self) -> None:
+        """Drops the snapshots that are on their way to the store, because the entity is being deleted."""
+        for answer in self.answers or ():
+            answer.snapshot = None
+        self.services.snapshots.discard(self.stream)
+        self._resize(0)
+        self.snapshot_at = next_snapshot(self.sequence, 0, self.services.settings.snapshot_every_events)
 
     def _reject(self, decision: Decision, caller: Call[Any], is_last: bool, refusal: Rejected) -> None:
         """Concludes a decision that refuses: only the refusal is stored, and only of a message or under a key."""
@@ -339,6 +362,7 @@ class Entity:
             lanes,
             forms.of(self.pid.type, events) if forms.unstored else (),
             decision.note,
+            decision.stream_origin,
         )
 
     def _resize(self, size_bytes: int) -> None:
@@ -447,7 +471,7 @@ class Entity:
         self.snapshot_at = next_snapshot(recovery.from_snapshot, 0, self.services.settings.snapshot_every_events)
         if self.sequence:
             # Asking for an id does not make it visible.
-            self._publish()
+            self._publish(is_deleted=recovery.is_deleted)
         assert self.waiting is not None
         self.waiting.extendleft(reversed(again))
         for answer in answers:
@@ -466,10 +490,10 @@ class Entity:
         self.release()
         self.go_on()
 
-    def _publish(self) -> None:
+    def _publish(self, *, is_deleted: bool) -> None:
         for name, view in self.entity_type.published.items():
             try:
-                value = view.shown(self.actor)
+                value = None if is_deleted else view.shown(self.actor)
             except Exception as error:  # noqa: BLE001 - what cannot be shown harms nobody else
                 self.services.counters.effects_failed += 1
                 _log.error("entity.not_published", entity=self.stream, view=name, exc_info=error)

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import CallError, HandlerFailed
-from actorkit.journal.protocols import Append, StoredSnapshot
+from actorkit.journal.protocols import Append, Feature, StoredSnapshot
 from actorkit.persistence.calls import Call
 
 __all__ = ["Answer", "settle"]
@@ -47,6 +47,8 @@ class Answer(msgspec.Struct, eq=False):
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
     effects: Sequence[Callable[[], None]] = ()
+    feature: Feature | None = None
+    """Set if the append was held back until the journal uses this feature. The call is then handled again."""
 
 
 def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list[Call[Any]]]:

@@ -14,7 +14,9 @@ import msgspec
 from actorkit.errors import VersionNotReached
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import recover
 
@@ -35,6 +37,8 @@ class Past(msgspec.Struct, Generic[S], frozen=True):
     """The number of the last event that the state includes, or 0 if there is none."""
     time_us: int
     """The time of that event in microseconds since 1970 UTC, or 0 if there is none."""
+    is_deleted: bool = False
+    """True if that event deleted the entity."""
 
 
 async def read_past(
@@ -59,7 +63,7 @@ async def read_past(
     actor = entity_type.cls()
     # It stands in for a live entity: enough for methods that only look at the state.
     actor.attach(SimpleNamespace(pid=PersistenceId.parse(stream), state=recovery.state, sequence=recovery.sequence))
-    return Past(recovery.state, recovery.sequence, recovery.time_us), actor
+    return Past(recovery.state, recovery.sequence, recovery.time_us, recovery.is_deleted), actor
 
 
 class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -93,7 +97,9 @@ async def read_history(
     Raises ``EventError`` for an event that the class cannot use, and what reading the journal raises.
     """
     state = None
-    if entity_type is not None:
+    if entity_type is not None and (start := await _start_after_removal(store, stream)) > after:
+        after, state = start - 1, entity_type.new_state()
+    elif entity_type is not None:
         recovery = await recover(store, entity_type, stream, page_events=_PAGE_EVENTS, max_sequence=after)
         state = recovery.state
     left = sys.maxsize if limit is None else limit
@@ -102,6 +108,14 @@ async def read_history(
             yield _entry(record, entity_type, state)
         after = page[-1].sequence
         left -= len(page)
+
+
+async def _start_after_removal(store: Store, stream: str) -> int:
+    """The first version whose state is known, if retention has removed the beginning of the stream; otherwise 0."""
+    first = await store.read_stream(stream, after=0, limit=1)
+    if not first or first[0].sequence == 1:
+        return 0
+    return first[0].sequence if first[0].type in ORIGIN_NAMES else await newest_origin(store, stream, None, None)
 
 
 def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> HistoryEntry:

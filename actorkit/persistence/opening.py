@@ -22,11 +22,13 @@ import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import (
+    AppendUncertain,
     CallError,
     EventError,
     JournalCorrupt,
     JournalError,
     JournalFailed,
+    JournalUnavailable,
     OutcomeUnknown,
     RecoveryFailed,
     Unavailable,
@@ -85,8 +87,9 @@ class Openings:
             recovery = Recovery(entity.entity_type.new_state())
             try:
                 recovery.fold(entity.entity_type, entity.stream, start.events)
-            except (EventError, JournalCorrupt) as error:
-                self._give_up(entity, error)
+            except (EventError, JournalCorrupt):
+                # A later checkpoint may make the faulty events needless.
+                services.begin_task(self.open(entity), "actorkit.opening")
                 continue
             entity.has_keys = start.keyed
             self._begin(entity, recovery, [], [])
@@ -97,6 +100,7 @@ class Openings:
         try:
             if old is not None:
                 await self._make_final(entity, old)
+                await self._turn_on_features(old)
             if entity.ended:
                 # Everything of the shard has left memory, and its calls are routed anew.
                 return
@@ -131,6 +135,18 @@ class Openings:
             epochs = (answer.append.epoch for answer in old.answers or () if answer.append is not None)
             entity.shard.raise_epoch(max(epochs, default=entity.shard.epoch))
             await _valid_lease(entity)
+
+    async def _turn_on_features(self, old: Entity) -> None:
+        """Lets the journal use what a held-back decision needs. Only a deletion fails without it."""
+        for answer in old.answers or ():
+            if answer.feature is not None:
+                try:
+                    refusal = await self._services.features.turn_on(answer.feature)
+                except (JournalUnavailable, AppendUncertain):
+                    # The call is handled again, after a pause, and asks again.
+                    continue
+                if answer.feature == "deletion":
+                    answer.refused = refusal
 
     async def _settle(self, entity: Entity, old: Entity, recovery: Recovery) -> tuple[list[Answer], list[Call[Any]]]:
         """The answers that hold, and the calls that are to be handled again."""
@@ -219,7 +235,7 @@ class Openings:
         except JournalError as error:
             _log.warning("entity.no_snapshot", entity=entity.stream, why=str(error))
             return
-        if not last or last[0].sequence != recovery.sequence:
+        if not last or last[0].sequence != recovery.sequence or recovery.is_deleted:
             return
         snapshots, digest = self._services.snapshots, event_digest(last[0])
         snapshot = snapshots.make(

@@ -1,19 +1,23 @@
 """Recovery: snapshot plus tail gives the state that all events give.
 
 It reads through the store's protocol and nothing else; the same function serves activation, ``state_at`` and settling
-after a failed append.
+after a failed append. It starts at the newest deletion or checkpoint, unless a snapshot is at hand.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from actorkit.errors import ConfigurationError, EventError, JournalCorrupt
 from actorkit.journal.protocols import EventPage, Store
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.origins import DELETED, ORIGIN_NAMES
 from actorkit.persistence.snapshots import restore_state
 
 __all__ = ["Recovery", "recover"]
@@ -32,14 +36,17 @@ class Recovery(msgspec.Struct):
     """Snapshots that were not used, by sequence, and why."""
     size_bytes: int = 0
     """The stored size of the snapshot and the events after it."""
+    is_deleted: bool = False
+    """True if the last event is a deletion."""
 
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
         """Goes on with the events of a page."""
         if page.sequences:
-            entity_type.fold_page(self.state, stream, page, self.sequence)
+            applied = entity_type.fold_page(self.state, stream, page, self.sequence)
+            self.is_deleted = page.kinds[-1][0] == DELETED.type
             self.sequence, self.time_us = page.sequences[-1], page.time_us
-            self.events_read += len(page.sequences)
-            self.size_bytes += sum(map(len, page.payloads))
+            self.events_read += applied
+            self.size_bytes += sum(map(len, page.payloads[-applied:]))
 
 
 async def recover(
@@ -56,6 +63,36 @@ async def recover(
     Raises ``EventError`` for an event that cannot be used, ``JournalCorrupt`` for a gap, and what reading raises.
     """
     recovery = await _start(store, entity_type, stream, max_sequence, max_time_us)
+
+    async def skip_to_origin() -> bool:
+        origin = await newest_origin(store, stream, max_sequence, max_time_us)
+        if origin <= recovery.sequence + 1:
+            return False
+        recovery.state, recovery.sequence, recovery.size_bytes = entity_type.new_state(), origin - 1, 0
+        return True
+
+    replay = partial(_replay, store, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
+    try:
+        await replay(None if recovery.sequence else skip_to_origin)
+    except (EventError, JournalCorrupt):
+        # Events before an origin may be unreadable, and retention may be removing them.
+        if not await skip_to_origin():
+            raise
+        await replay(None)
+    return recovery
+
+
+async def _replay(
+    store: Store,
+    entity_type: EntityType,
+    stream: str,
+    recovery: Recovery,
+    page_events: int,
+    max_sequence: int | None,
+    max_time_us: int | None,
+    skip_to_origin: Callable[[], Awaitable[bool]] | None,
+) -> None:
+    """Applies the events after ``recovery``. Only a stream of several pages is worth the search for an origin."""
     ahead: dict[int, asyncio.Task[EventPage]] = {}
     """Reads that are under way, by the sequence after which they begin."""
 
@@ -65,6 +102,21 @@ async def recover(
 
     try:
         while (page := await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
+            skip, skip_to_origin = skip_to_origin, None
+            if skip is not None and page.more and await skip():
+                continue
+            if (
+                max_sequence is not None
+                and page.sequences[0] > recovery.sequence + 1
+                and page.kinds[0][0] in ORIGIN_NAMES
+            ):
+                if page.sequences[0] > max_sequence:
+                    raise ConfigurationError(
+                        f"Retention has removed version {max_sequence} of {stream}. Ask for version "
+                        f"{page.sequences[0]} or a later one."
+                    )
+                recovery.sequence = page.sequences[0] - 1
+                continue
             if max_time_us is not None and page.time_us > max_time_us:
                 # Times never decrease, so the last page is found by halving.
                 page_events = len(page.sequences) // 2
@@ -85,7 +137,6 @@ async def recover(
         for task in ahead.values():
             task.cancel()
         await asyncio.gather(*ahead.values(), return_exceptions=True)
-    return recovery
 
 
 async def _start(

@@ -13,6 +13,7 @@ from actorkit.errors import JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import Call
+from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.known_forms import KnownForms
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
@@ -95,9 +96,13 @@ class EntityServices:
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)
     stamps: Stamps = field(default_factory=Stamps)
+    features: JournalFeatures = field(init=False)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""
     answers_bytes: int = 0
     """The size of the answers that wait at the output gates of all entities and rest on memory."""
     keys_bytes: int = 0
     """The memory that all entities take for idempotency keys and their outcomes, about."""
+
+    def __post_init__(self) -> None:
+        self.features = JournalFeatures(self.store, self.loop.time)

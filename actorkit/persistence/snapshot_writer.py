@@ -44,6 +44,9 @@ class SnapshotWriter:
         self._waiting_max = waiting_max
         self._waiting: OrderedDict[str, StoredSnapshot] = OrderedDict()
         self._task: asyncio.Task[None] | None = None
+        self._saving = ""
+        """The stream whose snapshot is being stored."""
+        self._is_discarded = False
         self._said: set[tuple[str, str]] = set()
         self.saved = 0
         self.failed = 0
@@ -81,12 +84,26 @@ class SnapshotWriter:
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._save_all(), name="actorkit.snapshots")
 
+    def discard(self, stream: str) -> None:
+        """Keeps the snapshots that were taken so far from outliving the deletion of their entity."""
+        self._waiting.pop(stream, None)
+        self._is_discarded |= stream == self._saving
+
     async def close(self) -> None:
         """Ends at once; what waits is dropped."""
         self._waiting.clear()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _save(self, snapshot: StoredSnapshot) -> None:
+        self._saving, self._is_discarded = snapshot.stream, False
+        try:
+            await self._store.save_snapshot(snapshot, keep=self._keep)
+        finally:
+            self._saving = ""
+        if self._is_discarded:
+            await self._store.delete_snapshots(snapshot.stream)
 
     async def _save_all(self) -> None:
         loop = asyncio.get_running_loop()
@@ -95,7 +112,7 @@ class SnapshotWriter:
                 stream, snapshot = self._waiting.popitem(last=False)
                 begun_s = loop.time()
                 try:
-                    await self._store.save_snapshot(snapshot, keep=self._keep)
+                    await self._save(snapshot)
                     self.saved += 1
                 except JournalFailed as error:
                     self.failed += 1

@@ -13,6 +13,7 @@ from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import decode_metadata
 from actorkit.sharding.region import declared_types
 
@@ -135,7 +136,15 @@ class Sources:
         chosen = [entity_type_of(cls) for cls in of] or [type for type in declared_types(()).values() if type]
         for event, handler in handlers.items():
             having = [each for each in chosen if event in each.events]
-            if not having:
+            if event is Deleted:
+                # Every entity has it, so it is taken from the entities that the projection is about.
+                having = [each for each in chosen if of or not each.events.isdisjoint(handlers)]
+                if not having and len(handlers) == 1:
+                    raise DeclarationError(
+                        f"{declared.__qualname__} handles only Deleted, which every entity has. Name the entities "
+                        "that it is for, as in entities=[User]."
+                    )
+            elif not having:
                 whose = "no entity of this program" if not of else "none of its entities"
                 raise DeclarationError(
                     f"{declared.__qualname__} has a method for {event.__qualname__}, which {whose} declares"

@@ -15,6 +15,7 @@ from msgspec import field
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
+from actorkit.persistence.origins import Deleted
 from actorkit.projection.events import EventHandler, handlers_of
 
 __all__ = ["DeletedKey", "Table", "key"]
@@ -48,6 +49,10 @@ def key(type: type[Any] = str) -> Any:
     With a second one, ``version: int = key(int)``, there is a row for each version that the entity has had.
     """
     return field(default_factory=_Key(type))
+
+
+def _delete_rows(row: Table, _: Deleted) -> None:
+    Table.delete(row)
 
 
 class TableMeta(msgspec.StructMeta):
@@ -96,6 +101,7 @@ class TableMeta(msgspec.StructMeta):
         cls.key_name = keys[str][0]
         cls.version_name = keys[int][0] if keys[int] else None
         cls.handlers = handlers_of(cls, waits=False, gets_database=False)
+        cls.handlers.setdefault(Deleted, EventHandler(_delete_rows, wants_cause=False, when=None))
         return cls
 
 
@@ -112,6 +118,8 @@ class Table(msgspec.Struct, metaclass=TableMeta):
             @on(Reserved)
             def reserved(self, event: Reserved) -> None:
                 self.held += event.units
+
+    When the entity deletes itself, its rows are deleted, unless the table has a method marked ``@on(Deleted)``.
 
     Raise the version when rows would come out otherwise than before: they are made anew beside the old ones, which are
     shown until then. ``indexes=["held"]`` is for what is sorted and searched by that column. Where several entities

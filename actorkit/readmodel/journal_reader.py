@@ -88,7 +88,7 @@ class JournalReader:
             return False
         for name, view in entity_type.published.items():
             try:
-                shown = view.shown(actor)
+                shown = None if past.is_deleted else view.shown(actor)
             except Exception as error:  # noqa: BLE001 - its author's mistake
                 _log.error("readmodel.stream_skipped", stream=stream, view=name, exc_info=error)
                 continue

@@ -148,7 +148,7 @@ class _Check:
             if len(self._problems) > before:
                 continue
             try:
-                entity_type.state.appliers[type(event)](state, event)
+                entity_type.appliers[type(event)](state, event)
             except Exception as error:  # noqa: BLE001 - whatever the author's method raises is the finding
                 self.problem(
                     f"{where}: applying it failed: {error!r}", "what was once accepted must be applied for ever"
@@ -232,7 +232,7 @@ def _recorded(entity_type: EntityType, history: Sequence[Event]) -> GoldenHistor
     events: list[GoldenEvent] = []
     for event in history:
         payload, stored = entity_type.codec.encode(event)
-        entity_type.state.appliers[type(stored)](state, stored)
+        entity_type.appliers[type(stored)](state, stored)
         version = event.event_version
         events.append(GoldenEvent(event.event_name, version, payload.hex(), {str(version): _members(stored)}))
     return GoldenHistory(events, _members(state))

@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 from actorkit.errors import Rejected
 from actorkit.persistence.calls import Call
 from actorkit.persistence.events import Event
+from actorkit.persistence.origins import Deleted
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
 from actorkit.testing.rehearsal import Rehearsed, Reminded, Setting
@@ -72,12 +73,22 @@ class Expectations(Generic[A, S, E, R]):
         declared = self._before.entity_type.events
         for wanted in expected:
             cls = wanted if isinstance(wanted, type) else type(wanted)
-            if cls not in declared:
+            if cls not in declared and cls is not Deleted:
                 known = ", ".join(sorted(event.__name__ for event in declared))
                 raise self._unlike(f"it never emits {cls.__name__}, only {known}: correct the test or the declaration")
         actual = self._did.emitted
         if len(expected) != len(actual) or not all(map(_matches, expected, actual)):
             raise self._unlike(mismatch(expected, actual))
+        return self
+
+    def deletes(self) -> Self:
+        """Expects that the command deletes the entity, and emits nothing afterwards."""
+        __tracebackhide__ = True
+        self._must_have_succeeded()
+        if self._did.emitted[-1:] != (Deleted(),):
+            raise self._unlike(
+                f"expected it to delete the entity, but it emitted:\n{indented(shown(self._did.emitted))}"
+            )
         return self
 
     def emits_nothing(self) -> Self:
@@ -152,7 +163,8 @@ class Expectations(Generic[A, S, E, R]):
         ``None``: no entry."""
         __tracebackhide__ = True
         self._must_have_succeeded()
-        value = published.value(self._did.actor)
+        is_deleted = [event[1] for event in self._did.after.history[-1:]] == [Deleted.event_name]
+        value = None if is_deleted else published.value(self._did.actor)
         if callable(expected):
             if not expected(value):
                 raise self._unlike(f"{published.name} is not as expected:\n{indented(shown(value))}")

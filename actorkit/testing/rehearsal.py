@@ -17,12 +17,13 @@ import msgspec
 from actorkit import logs
 from actorkit.errors import HandlerFailed, Rejected
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import NewEvent, Reminder, Settlement, StoredEvent
+from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.deciding import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
+from actorkit.persistence.origins import DELETED
 from actorkit.persistence.records import decode_stored_call
 from actorkit.testing.foldings import check_foldings, fold
 from actorkit.testing.requests import told
@@ -77,6 +78,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         history = self.history
         if decision.ending is None:
             history = self._following(tuple(decision.events) or ((NO_EVENT,) if decision.has_decided else ()))
+            if decision.feature == "deletion":
+                reminders.clear()
             reminders.update(decision.reminders)
         left = {name: reminder for name, reminder in reminders.items() if reminder.at_us}
         return msgspec.structs.replace(self, history=history, reminders=left)
@@ -176,6 +179,9 @@ class _RehearsedEntity:
         self.ids_made += 1
         return f"{self.ids_made:032x}"
 
+    def may_use(self, feature: Feature) -> bool:
+        return True
+
     def check_lane(self, target: str) -> None:
         """Accepts every message: no lane is ever full here."""
 
@@ -207,7 +213,7 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
 
 def _unfit(decision: Decision, actor: Any) -> HandlerFailed | None:
     """Finds what is wrong with what a handler gives, though it has not failed: others would insist on it."""
-    if decision.has_decided:
+    if decision.has_decided and decision.events[-1:] != [DELETED]:
         try:
             for view in decision.entity.entity_type.published.values():
                 view.shown(actor, strictly=True)

@@ -11,7 +11,6 @@ from actorkit.journal.protocols import (
     Appended,
     Conflict,
     Gone,
-    Origin,
     Recorded,
     Reminder,
     RunNote,
@@ -19,6 +18,7 @@ from actorkit.journal.protocols import (
     Settlement,
     Store,
     StoredSnapshot,
+    StreamOrigin,
 )
 from actorkit.journal.removal import Gap, PendingOrigin, Removal, RemovalStore, gaps_of, removal_store
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
@@ -30,7 +30,9 @@ _FIRST = PendingOrigin(-1, "", 0)
 
 
 def _origin(expected: int, *, deletes: bool = False, stream: str = A, **more: object) -> Append:
-    return msgspec.structs.replace(some_append(expected, stream=stream), origin=Origin(expected + 1, deletes), **more)
+    return msgspec.structs.replace(
+        some_append(expected, stream=stream), origin=StreamOrigin(expected + 1, deletes), **more
+    )
 
 
 def _before(origin: Recorded, records: list[Recorded], *, epoch: int = 1) -> Removal:

@@ -1,0 +1,63 @@
+"""What this node knows of the journal's features. Handlers cannot wait, so they ask here and not the store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Feature, Store
+from actorkit.journal.removal import removal_store
+
+__all__ = ["JournalFeatures"]
+
+_log = structlog.get_logger("actorkit.persistence")
+
+_REFUSAL_S: Final = 10.0
+"""How long handlers do without a feature that the journal has refused, before they ask for it again."""
+
+
+class JournalFeatures:
+    """Turns on deletion and retention when they are first needed."""
+
+    def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
+        self._store = store
+        self._now_s = now_s
+        self._used: dict[Feature, int] = {}
+        """The generation of the journal in which each feature was last seen. A fail-over may lose the mark."""
+        self._refused_until_s: dict[Feature, float] = {}
+
+    def add(self, feature: Feature) -> None:
+        """Notes that the journal uses the feature."""
+        self._used[feature] = self._store.generation
+        self._refused_until_s.pop(feature, None)
+
+    def was_used(self, feature: Feature) -> bool:
+        return feature in self._used
+
+    def is_on(self, feature: Feature) -> bool:
+        """True if records that need the feature may be appended now."""
+        return self._used.get(feature) == self._store.generation
+
+    def may_try(self, feature: Feature) -> bool:
+        """False if the journal has recently refused the feature."""
+        return feature not in self._refused_until_s or self._now_s() >= self._refused_until_s[feature]
+
+    async def turn_on(self, feature: Feature) -> str:
+        """Returns why the journal refuses the feature, or an empty text. Raises ``JournalError``."""
+        try:
+            if removal_store(self._store) is None:
+                raise ConfigurationError(
+                    f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
+                    "built-in stores, or implement actorkit.journal.removal.RemovalStore."
+                )
+            await self._store.use_feature(feature)
+        except ConfigurationError as error:
+            if feature not in self._refused_until_s:
+                _log.warning("journal.feature_unavailable", feature=feature, why=str(error))
+            self._refused_until_s[feature] = self._now_s() + _REFUSAL_S
+            return str(error)
+        self.add(feature)
+        return ""
