@@ -109,7 +109,7 @@ async def test_an_argument_at_the_limit_is_stored_and_one_level_more_is_refused(
             await nursery.plant.options(idempotency_key="k")(**{parameter: deepest})
         assert getattr(await nursery.last(), parameter) == deepest
         for too_deep in (wrap(deepest), nested(wrap, 250), nested(wrap, 100_000)):
-            with pytest.raises(ValueTooLarge, match=r"Nursery\.plant: .* the limit is 200 levels"):
+            with pytest.raises(ValueTooLarge, match=r"Nursery\.plant: .* 200 levels"):
                 await nursery.plant(**{parameter: too_deep})
         assert await nursery.events() == 1
 
@@ -128,7 +128,7 @@ async def test_an_event_or_a_reply_that_is_too_deep_fails_its_command(levels: in
     async with ActorSystem() as system:
         nursery = system.get(Nursery, "n")
         for handler in (nursery.grow, nursery.answer):
-            with pytest.raises(HandlerFailed, match="the limit is 200 levels"):
+            with pytest.raises(HandlerFailed, match="200 levels"):
                 await handler(levels)
         assert await nursery.events() == 0
 

@@ -154,7 +154,7 @@ async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_u
         assert refusal is not None
         assert msgspec.msgpack.decode(decode_stored_call(each.call).arguments, type=dict[str, Any]) is not None
         reasons.append(refusal.reason)
-    for reason in ("no persistent actor", "no handler 'burn'", "changes nothing", "Expected `str`, got `int`"):
+    for reason in ("'Nobody'", "no handler 'burn'", "is a query", "Expected `str`, got `int`"):
         assert any(reason in each for each in reasons), reasons
     for reason in ("unknown field `why`", "1180591620717411303424", "1 to 256 characters", "that is nonsense"):
         assert any(reason in each for each in reasons), reasons

@@ -123,7 +123,7 @@ async def test_a_call_means_the_same_wherever_its_entity_lives(tmp_path: Path) -
                         await hotel.refuse.options(idempotency_key=f"{system.node}")(MIDNIGHT)
                     assert (raised.value.left, raised.value.until.date()) == (2, MIDNIGHT.date())
                     assert raised.value.args == (2, MIDNIGHT)
-                with pytest.raises(HandlerFailed, match=r"its reply is \(1, 2\), and would come back as \[1, 2\]"):
+                with pytest.raises(HandlerFailed, match=r"reply is \(1, 2\).* \[1, 2\]"):
                     await hotel.lies()
 
 
@@ -147,7 +147,7 @@ async def test_a_release_that_does_not_know_all_of_a_call_does_nothing(tmp_path:
         assert outcomes == {
             "Ann a@b",
             "2026-06-18",
-            "it runs another release, which does not know all that was sent",
+            "the node runs another release, which does not know all the fields that were sent",
             "Hotel.book: Object contains unknown field `note`",
         }
 
@@ -331,7 +331,7 @@ def test_a_refusal_that_was_remembered_has_the_defaults_of_its_class_for_what_is
 
 
 def test_a_refusal_has_no_number_that_may_stand_for_another_member_elsewhere() -> None:
-    with pytest.raises(TypeError, match="of an enum the name"):
+    with pytest.raises(TypeError, match="enum member"):
         encode_rejection(b"", Rejected("no room", size=Size.LARGE))
     remembered = decode_outcome(encode_rejection(b"", Rejected("no room", size=Size.LARGE.name))).rejection()
     assert remembered is not None

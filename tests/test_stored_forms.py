@@ -188,10 +188,10 @@ async def test_what_is_downcast_has_all_that_the_release_before_would_read_from_
     former, later = account_of(Former), account_of(Later)
     await journal.pay(former, 1)
     more = {}
-    with pytest.raises(HandlerFailed, match="the default of 'currency', so"):
+    with pytest.raises(HandlerFailed, match="the default of 'currency'"):
         await journal.pay(later, 1)
     more = {"currency": "USD", "prices": {"a": [{"cents": 5}]}}
-    with pytest.raises(HandlerFailed, match=r"the default of 'prices.currency', so"):
+    with pytest.raises(HandlerFailed, match=r"the default of 'prices.currency'"):
         await journal.pay(later, 1)
     more = {"currency": "USD"}
     assert await journal.pay(later, 1) == 2
@@ -324,7 +324,7 @@ async def test_a_type_that_no_longer_reads_what_is_stored_refuses_the_start(jour
     class Wider(Event, name="paid"):
         cents: float | None
 
-    assert "int is stored, which str does not read" in await journal.refused(account_of(Text))
+    assert "int is stored, which cannot be read as str" in await journal.refused(account_of(Text))
     assert await journal.pay(account_of(Wider), 1) == 501
 
 
@@ -348,7 +348,7 @@ async def test_a_renamed_class_refuses_the_start(journal: Journal, tmp_path: Pat
     assert "AccountOfBefore: no class has this name" in why
     assert "name='AccountOfBefore'" in why
     assert "import it before the start" in why
-    assert "use a journal of your own" in why
+    assert "separate journal" in why
     assert "name='paid'" in await journal.refused(account_of(Other, name="AccountOfBefore"))
     assert await journal.pay(account_of(Paid, name="AccountOfBefore"), 1) == 501
 

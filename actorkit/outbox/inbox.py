@@ -94,7 +94,7 @@ def message_of(posted: Posted, shard: int, find_handler: Callable[[str, str], Ha
         PersistenceId.checked(posted.type, posted.id)
         handler = find_handler(posted.type, posted.command)
         if handler.kind != "command":
-            raise TypeError(f"{posted.command!r} changes nothing, and nobody would get its answer")
+            raise TypeError(f"{posted.command!r} is a query, and its reply would be discarded. Post commands only")
         signature = handler.signature
         args = signature.from_json(posted.arguments)
         call = StoredCall(stream, posted.command, signature.encode(args), digest=signature.digest(args))

@@ -27,7 +27,7 @@ __all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Kind", "Progress"]
 
 R = TypeVar("R")
 
-_SHARE: Final = "what two handlers share belongs into a plain method, and what needs answers into a @workflow"
+_SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
 
 # No enums: each call looks at these a dozen times, and in Python 3.11 a member of one costs three function calls.
 Kind: TypeAlias = Literal["command", "query"]
@@ -67,7 +67,9 @@ class _Nowhere:
     """The target of calls that are made within entities."""
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        raise RuntimeError(f"{call!r} was made within an entity, which cannot wait: self.send(...) it instead")
+        raise RuntimeError(
+            f"{call!r} was made inside an entity, which cannot wait for a reply. Pass it to self.send(...) instead."
+        )
 
 
 NOWHERE: Final = _Nowhere()
@@ -140,12 +142,12 @@ class Call(Coroutine[Any, Any, R]):
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if handler.kind == "query":
-                raise TypeError(f"{self!r} changes nothing, and an entity cannot wait for its answer: {_SHARE}")
+                raise TypeError(f"{self!r} is a query, and an entity cannot wait for its reply. {_SHARE}")
             here.decision.made.append(self)
 
     def __bool__(self) -> bool:
         if self.target is NOWHERE:
-            raise TypeError(f"{self!r} is a call and not its answer, which an entity cannot wait for: {_SHARE}")
+            raise TypeError(f"{self!r} is a call, not its reply, and an entity cannot wait for the reply. {_SHARE}")
         return True
 
     # ------------------------------------------------------------------------------------------------- as a coroutine
@@ -224,7 +226,9 @@ class Call(Coroutine[Any, Any, R]):
         if self.future.done():
             return
         if self.attempt > 1 and isinstance(error, Unavailable | Overloaded) and not isinstance(error, HandlerFailed):
-            error = OutcomeUnknown(str(self.pid), f"it may have been executed before; now {error}")
+            error = OutcomeUnknown(
+                str(self.pid), f"an earlier attempt may have been executed, and the retry failed ({error})"
+            )
         self.future.set_exception(error)
 
     def withdraw(self) -> None:
@@ -263,5 +267,5 @@ def _after_others(future: asyncio.Future[R]) -> Generator[None, None, R]:
 
 
 def _awaited_before(name: str) -> Generator[Any, Any, Any]:
-    raise RuntimeError(f"this call of {name} was awaited before: make another one")
+    raise RuntimeError(f"This call of {name} was already awaited. Call the method again to make a new call.")
     yield

@@ -69,14 +69,16 @@ class Method(Generic[P, R]):
         """
         handler = self._handler
         if idempotency_key is not None and handler.kind == "query":
-            raise TypeError(f"{handler.signature.where} is a query, which changes nothing: it takes no idempotency key")
+            raise TypeError(f"{handler.signature.where} is a query, so it takes no idempotency key. Remove the key.")
         if idempotency_key is not None and not isinstance(idempotency_key, str):
-            raise TypeError(f"an idempotency key is a str, not {type(idempotency_key).__name__}: convert it")
+            raise TypeError(
+                f"An idempotency key must be a str, not {type(idempotency_key).__name__}. Convert it with str()."
+            )
         if idempotency_key is not None and not 1 <= len(idempotency_key) <= 256:
-            raise ValueError(f"an idempotency key has 1 to 256 characters, this one has {len(idempotency_key)}")
+            raise ValueError(f"An idempotency key must have 1 to 256 characters, not {len(idempotency_key)}.")
         if deadline_s is not None and not 0 < deadline_s <= _DEADLINE_MAX_S:
             raise ValueError(
-                f"a deadline is a number of seconds above 0, at most {_DEADLINE_MAX_S} (24 h), not {deadline_s}"
+                f"deadline_s must be above 0 and at most {_DEADLINE_MAX_S} seconds (24 h), not {deadline_s}."
             )
         return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s or self._deadline_s)
 
@@ -113,17 +115,18 @@ class HandlerDeclaration(Generic[A, P, R]):
 
     def __init__(self, kind: Kind, function: Callable[..., Any], *, name: str | None = None) -> None:
         if name is not None and not (isinstance(name, str) and name.isidentifier()):
-            raise DeclarationError(f"@{kind}(name={name!r}) is invalid: a stored name is spelled like a method's name")
+            raise DeclarationError(
+                f"@{kind}(name={name!r}) is invalid. A stored name must be spelled like a method's name."
+            )
         if not inspect.isfunction(function):
-            raise DeclarationError(f"@{kind} decorates a plain method, and only once: not {function!r}")
+            raise DeclarationError(f"@{kind} cannot decorate {function!r}. Apply it once, to a plain method.")
         if inspect.iscoroutinefunction(function):
             function = as_plain_handler(kind, function)
         elif inspect.isasyncgenfunction(function):
             raise DeclarationError(
-                f"{function.__qualname__} is a {kind} and async, but an entity decides at once and waits for "
-                "nobody: make it a plain def. What is to happen elsewhere it sends, as in "
-                'self.send(self.get(Wallet, "ann").deposit(5)), or is reminded of; what needs the answer of others '
-                "first is a @workflow"
+                f"The {kind} {function.__qualname__} is async, but an entity cannot await. Make it a plain def. To "
+                "call another entity, use self.send(self.get(Wallet, 'ann').deposit(5)). If you need the reply, use a "
+                "@workflow."
             )
         self.kind: Kind = kind
         self.function = function
@@ -133,7 +136,10 @@ class HandlerDeclaration(Generic[A, P, R]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         if name != self.function.__name__:
-            raise DeclarationError(f"{owner.__name__}.{name} is a {self.kind} under another name: define it by its own")
+            raise DeclarationError(
+                f"{owner.__name__}.{name} is an alias of a {self.kind} with another name. Define it as a method of its "
+                "own."
+            )
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> HandlerDeclaration[A, P, R]: ...
@@ -210,8 +216,8 @@ class EntityReference:
         handler = self._handlers.get(name)
         if handler is None:
             raise AttributeError(
-                f"a reference to {self._pid.type} has only its commands and queries "
-                f"({', '.join(sorted(self._handlers))}), not {name!r}"
+                f"{self._pid.type} has no command or query named {name!r}. A reference has only its commands and "
+                f"queries: {', '.join(sorted(self._handlers))}."
             )
         method: Method[..., Any] = Method(self._target, self._pid, handler, None, None)
         self.__dict__[name] = method

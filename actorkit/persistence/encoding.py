@@ -127,7 +127,7 @@ class Encoding:
         try:
             data = self.encode(value)
             if len(data) > DEPTH_MAX:  # each level takes a byte at least
-                check_size(name or "what is given", data)
+                check_size(name or "the value", data)
                 if self._may_be_deep and limit_depth and is_deeper_than(value, DEPTH_MAX):
                     raise _too_deep(name)
             kept = value if type(value) in self._atoms else self.decode(data)
@@ -151,13 +151,16 @@ class Encoding:
 def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
     """Raises ``ValueTooLarge`` where a value is too large to be stored, or to be sent to other nodes."""
     if len(data) > limit:
-        raise ValueTooLarge(f"{name} is too large: {len(data)} bytes as MessagePack, and at most {limit} can travel")
+        raise ValueTooLarge(
+            f"Cannot store or send {name}, which is too large: {len(data)} bytes as MessagePack, and the limit is "
+            f"{limit}. Store large data elsewhere and pass a reference to it."
+        )
 
 
 def _too_deep(name: str) -> ValueTooLarge:
     return ValueTooLarge(
-        f"{name or 'the value'} is nested too deeply, or contains itself: the limit is {DEPTH_MAX} levels of records "
-        "and collections. Flatten it, for example into a dict of nodes that refer to each other by id"
+        f"{name or 'The value'} is nested too deeply, or contains itself. The limit is {DEPTH_MAX} levels of records "
+        "and collections. Flatten it, for example into a dict of nodes that refer to each other by id."
     )
 
 
@@ -208,14 +211,15 @@ def _refuse_shared_defaults(record: Any) -> None:
         one, other = default(), default()
         if isinstance(one, _FIELD):
             raise DeclarationError(
-                f"{record.__qualname__}.{name} is declared by field or added of actorkit, which work in events, states "
-                f"and each msgspec.Struct: use dataclasses.field, or make {record.__qualname__} a msgspec.Struct"
+                f"{record.__qualname__}.{name} uses actorkit's field() or added(), which work only in events, states "
+                f"and other msgspec.Struct classes. Use dataclasses.field, or make {record.__qualname__} a "
+                "msgspec.Struct."
             )
         shared = {*map(id, _changeable_parts(one))} & {*map(id, _changeable_parts(other))}
         if shared:
             raise DeclarationError(
-                f"all instances of {record.__qualname__} would share one default of {name!r}, {repr(one)[:100]}, and "
-                "change it for each other: use field(default_factory=...)"
+                f"All instances of {record.__qualname__} would share one default of {name!r}, the mutable "
+                f"{repr(one)[:100]}. Use field(default_factory=...)."
             )
 
 
@@ -240,8 +244,8 @@ def _no_form(cls: Any) -> str:
     if hasattr(cls, "__fields_set__"):
         return f"{name} is a Pydantic 1 model. Derive it from the BaseModel of Pydantic 2, or make it a dataclass"
     return (
-        f"{name} has no form in MessagePack; use numbers, text, bytes, dates, enums, records (dataclass or "
-        "msgspec.Struct), and lists, sets or maps of these"
+        f"{name} cannot be serialized as MessagePack. Use numbers, text, bytes, dates, enums, records (dataclasses, "
+        "msgspec.Struct or Pydantic models), or lists, sets or dicts of these"
     )
 
 
@@ -255,7 +259,7 @@ def _blamed(value: Any, name: str, error: Exception) -> str:
     part = value
     while (found := next(_unfit_parts(part), None)) is not None:
         name, part = name + found[0], found[1]
-    return f"{name.lstrip('.') or 'it'} is {repr(part)[:100]}: {text}"
+    return f"{name.lstrip('.') or 'the value'} is {repr(part)[:100]}: {text}"
 
 
 def _unfit_parts(value: Any) -> Iterator[tuple[str, Any]]:

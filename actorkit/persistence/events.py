@@ -68,7 +68,7 @@ def added(*, default: Any = NODEFAULT, default_factory: Any = NODEFAULT, name: s
         DeclarationError: Both or neither of `default` and `default_factory` were given.
     """
     if (default is NODEFAULT) == (default_factory is NODEFAULT):
-        raise DeclarationError("added takes either a default or a default_factory")
+        raise DeclarationError("added() takes either a default or a default_factory. Give exactly one.")
     make = default_factory if default is NODEFAULT else lambda: default
     return field(default_factory=Added(make), name=name)
 
@@ -90,13 +90,13 @@ class EventMeta(msgspec.StructMeta):
         **struct_options: Any,
     ) -> Any:
         if version < 1:
-            raise DeclarationError(f"the version of event {class_name} must be at least 1, not {version}")
+            raise DeclarationError(f"The version of event {class_name} must be at least 1, not {version}.")
         struct_options["frozen"] = True
         cls: Any = super().__new__(mcls, class_name, bases, namespace, **struct_options)
         for field_name in cls.__struct_fields__:
             if field_name in _OWN_NAMES:
                 raise DeclarationError(
-                    f"{class_name}.{field_name} would hide what actorkit keeps under that name: give the field another"
+                    f"{class_name}.{field_name} would hide an attribute that actorkit uses. Rename the field."
                 )
         cls.event_name = name or class_name
         cls.event_version = version
@@ -151,11 +151,12 @@ def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     def register(function: U) -> U:
         if not 1 <= version < event.event_version:
             raise DeclarationError(
-                f"an upcaster from version {version} of {event.event_name!r} makes no sense: its current version is "
-                f"{event.event_version}"
+                f"Event {event.event_name!r} cannot have an upcaster from version {version}, because its current "
+                f"version is {event.event_version}. Give the older version that the upcaster reads, or raise the "
+                "event's version."
             )
         if version in event.event_upcasters:
-            raise DeclarationError(f"{event.event_name!r} has two upcasters from version {version}: keep one")
+            raise DeclarationError(f"Event {event.event_name!r} has two upcasters from version {version}. Remove one.")
         event.event_upcasters[version] = function
         return function
 
@@ -184,11 +185,13 @@ def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     def register(function: U) -> U:
         if not 1 <= version < event.event_version:
             raise DeclarationError(
-                f"{event.event_name!r} cannot be stored in version {version}: earlier ones than its current version "
-                f"{event.event_version} are meant"
+                f"Event {event.event_name!r} cannot be downcast to version {version}. Give a version below its current "
+                f"version {event.event_version}."
             )
         if event.event_downcaster is not None:
-            raise DeclarationError(f"{event.event_name!r} has two downcasters: keep the one for the oldest release")
+            raise DeclarationError(
+                f"Event {event.event_name!r} has two downcasters. Keep only the one for the oldest running release."
+            )
         event.event_downcaster = version, function
         return function
 
@@ -206,11 +209,12 @@ class EventCodec:
             known = self.by_name.get(event.event_name)
             if known is not None:
                 raise DeclarationError(
-                    f"the events {known.__qualname__} and {event.__qualname__} have the same name "
-                    f"{event.event_name!r}: give one another, as in class {event.__name__}(Event, name='...')"
+                    f"The events {known.__qualname__} and {event.__qualname__} have the same name "
+                    f"{event.event_name!r}. Give one of them another name, as in class {event.__name__}(Event, "
+                    "name='...')."
                 )
             self.by_name[event.event_name] = event
-            encoding = self.encodings[event] = Encoding(event, f"event {event.__qualname__} cannot be encoded")
+            encoding = self.encodings[event] = Encoding(event, f"Event {event.__qualname__} cannot be serialized")
             self._current[event.event_name, event.event_version] = encoding.decode
 
     def encode(self, event: Event) -> tuple[bytes, Any]:
@@ -223,15 +227,19 @@ class EventCodec:
         encoding = self.encodings.get(cls)
         if encoding is None:
             raise DeclarationError(
-                f"{cls.__qualname__} is not among the declared events ({', '.join(sorted(self.by_name))}): "
-                "add it to the actor's PersistentActor[State, Events]"
+                f"{cls.__qualname__} is not among the declared events ({', '.join(sorted(self.by_name))}). Add it to "
+                "the entity's PersistentActor[State, Events]."
             )
         try:
             return encoding.store(event)
         except ValueTooLarge as error:  # its repr may be huge, or too deep to compute
-            raise DeclarationError(f"{cls.__qualname__} does not fit its own declaration: {error}") from error
+            raise DeclarationError(
+                f"A value in {cls.__qualname__} does not match its declared type: {error}"
+            ) from error
         except TypeError as error:
-            raise DeclarationError(f"{repr(event)[:100]} does not fit its own declaration: {error}") from error
+            raise DeclarationError(
+                f"A value in {repr(event)[:100]} does not match its declared type: {error}"
+            ) from error
 
     def lower(self, event: Event, payload: bytes) -> tuple[int, bytes, Any]:
         """An encoded event in the version that ``downcasts`` declares, and as it will be read from that.
@@ -245,11 +253,14 @@ class EventCodec:
             kept = self.decode(event.event_name, version, lowered)
             why = altered(event, kept)
         except Exception as error:
-            raise DeclarationError(f"{repr(event)[:100]} cannot be stored in version {version}: {error!r}") from error
+            raise DeclarationError(
+                f"{repr(event)[:100]} cannot be stored in version {version}, because its @downcasts function failed: "
+                f"{error!r}"
+            ) from error
         if why is not None:
             raise DeclarationError(
-                f"{repr(event)[:100]} cannot be stored in version {version}, as @downcasts has it until all nodes know "
-                f"version {event.event_version}: {why}"
+                f"{repr(event)[:100]} cannot be stored in version {version}, which @downcasts requires: {why}. Emit "
+                f"such events only after all nodes know version {event.event_version} and the downcaster is removed."
             )
         return version, lowered, kept
 
@@ -271,26 +282,30 @@ class EventCodec:
         if event is None:
             raise refuse(
                 UnknownEvent,
-                f"no event of that name is declared (there are {', '.join(sorted(self.by_name))}): a newer program "
-                "wrote it, deploy that here too; or its class is gone, bring it back",
+                f"no event class has this name (the declared events are {', '.join(sorted(self.by_name))}). If a "
+                "newer program wrote the event, deploy that program here too. If the class was removed, restore it",
             )
         if version > event.event_version:
             raise refuse(
                 UnknownEventVersion,
-                f"this program knows versions up to {event.event_version}: a newer one wrote it, deploy that here too",
+                f"this program knows versions up to {event.event_version}. A newer program wrote the event, so deploy "
+                "that program here too",
             )
         members = msgspec.msgpack.decode(payload, type=dict[str, Any])
         for step in range(version, event.event_version):
             upcaster = event.event_upcasters.get(step)
             if upcaster is None:
-                raise refuse(UndecodableEvent, f"there is no upcaster from version {step}: declare one with upcasts")
+                raise refuse(UndecodableEvent, f"there is no upcaster from version {step}. Declare one with @upcasts")
             try:
                 lifted: object = upcaster(members)
             except Exception as error:
                 raise refuse(UndecodableEvent, f"{_named(upcaster, step)} failed: {error!r}") from error
             if not isinstance(lifted, dict):
                 what = "None (is a return missing?)" if lifted is None else f"a {type(lifted).__name__}"
-                raise refuse(UndecodableEvent, f"{_named(upcaster, step)} returned {what}, not the event's members")
+                raise refuse(
+                    UndecodableEvent,
+                    f"{_named(upcaster, step)} returned {what} instead of a dict of the event's fields",
+                )
             members = lifted
         return msgspec.convert(members, event, dec_hook=loaded)
 

@@ -269,7 +269,7 @@ class _Comparison:
                 yield Misfit(path, others, misread=True)
             elif (reader := self._reader(own, shape)) is None:
                 what = f"{_shown((shape,), self._stored)} is stored"
-                yield Misfit(path, f"{what}, which {_shown(own, self._own)} does not read")
+                yield Misfit(path, f"{what}, which cannot be read as {_shown(own, self._own)}")
             elif shape.kind == "record" and reader.kind == "record":
                 yield from self._records(reader.record, shape.record, path)
             else:
@@ -301,31 +301,34 @@ class _Comparison:
         if own.array:
             for name, before in zip(own.fields, stored.fields, strict=False):
                 if name != before:
-                    why = f"{before!r} is stored in its place, without a name"
+                    why = f"stored events have {before!r} in this position, and do not store field names"
                     yield Misfit(_joined(path, name), why, misread=True)
                     return
         for name, type in own.fields.items():
             here = _joined(path, name)
             if name not in stored.fields:
                 if name not in own.added:
-                    fields = ", ".join(stored.fields) or "no field at all"
-                    why = f"it is not among what is stored, which is {fields}"
+                    fields = ", ".join(stored.fields) or "none"
+                    why = f"the field is missing from stored events, whose fields are: {fields}"
                     yield Misfit(here, why, lacking=True, misread=name in own.defaults)
                 continue
             if name in stored.omitted and own.defaults.get(name) != stored.omitted[name]:
-                why = "its default has changed, and what had the old one is stored without it"
+                why = "the default has changed, and stored events omit the field where it had the old default"
                 yield Misfit(here, why, misread=True)
             yield from self._types(type, stored.fields[name], here)
         for name in stored.assumed:
             if name not in own.fields:
                 yield Misfit(
-                    _joined(path, name), "it is gone, and earlier releases would read its default from new events"
+                    _joined(path, name),
+                    "the field was removed, and earlier releases would read its default from new events",
                 )
         if own.closed:
             tag = () if own.tag or not stored.tag else stored.tag[:1]
             for name in (*stored.fields, *tag):
                 if name not in own.fields:
-                    yield Misfit(_joined(path, name), "it is stored, and refused since the class does not have it")
+                    yield Misfit(
+                        _joined(path, name), "stored events have this field, and the class forbids unknown fields"
+                    )
 
 
 def _has_no_own_tag(record: Record) -> bool:

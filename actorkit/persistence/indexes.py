@@ -128,11 +128,19 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
     for index in indexes:
         for name in index.fields:
             if name not in known:
-                of = f"it has {', '.join(known)}" if known else "it is no record with fields"
-                raise DeclarationError(f"{where} has an index on {name!r}, which its value lacks: {of}")
+                of = (
+                    f"Its fields are {', '.join(known)}."
+                    if known
+                    else "Publish a record with fields, such as a dataclass."
+                )
+                raise DeclarationError(f"{where} has an index on {name!r}, but its value has no such field. {of}")
             if name in fields or name in _RESERVED:
-                why = "another one on it" if name in fields else "a parameter of that name in View.find"
-                raise DeclarationError(f"{where} cannot have an index on {name!r}: there is {why}")
+                why = (
+                    "the field already has one. Remove one of the two"
+                    if name in fields
+                    else ("View.find has a parameter of that name. Rename the field")
+                )
+                raise DeclarationError(f"{where} cannot have an index on {name!r}, because {why}.")
             fields[name] = _indexed(where, name, known[name], index)
         if index.window:
             start, end = index.fields
@@ -159,9 +167,15 @@ def _indexed(where: str, name: str, info: Any, index: Index) -> IndexedField:
         found = _KINDS.get(kind, () if index.ordered else _KINDS_WITHOUT_ORDER.get(kind, ()))
         if not found or (index.window and not isinstance(of, _OF_WINDOWS)):
             what = "window" if index.window else "range" if index.ordered else "value"
-            raise DeclarationError(f"{where} cannot have an index by {what} on {name!r}: its type does not allow it")
+            raise DeclarationError(
+                f"{where} cannot have an index by {what} on {name!r}, because the field's type does not support it. "
+                "Change the type or remove the index."
+            )
         kinds.update(found)
         zoned = zoned and getattr(of, "tz", None) is not False
     if index.ordered and not any(kinds <= set(alike) for alike in _KINDS.values()):
-        raise DeclarationError(f"{where} cannot have an index by range on {name!r}: values of its types do not compare")
+        raise DeclarationError(
+            f"{where} cannot have an index by range on {name!r}, because the types in its union cannot be compared "
+            "with each other. Use one type."
+        )
     return IndexedField(name, index.ordered, tuple(sorted(kinds, key=lambda kind: kind.__name__)), zoned)

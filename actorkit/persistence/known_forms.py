@@ -34,25 +34,26 @@ Problem: TypeAlias = tuple[str, str]
 """A mismatch, and what to do about it."""
 
 _NO_CLASS = (
-    "if it was renamed, keep the stored name, as in class ...(PersistentActor[...], name={type!r}); if its module is "
-    "imported later, import it before the start; if it is another application's, use a journal of your own; if it was "
-    "given up, `actorkit journal forget JOURNAL {type}`"
+    "If the class was renamed, keep the stored name: class ...(PersistentActor[...], name={type!r}). If its module is "
+    "imported later, import it before the start. If it belongs to another application, use a separate journal. If it "
+    "is no longer needed, run `actorkit journal forget JOURNAL {type}`."
 )
 _NO_EVENT_CLASS = (
-    "if it was renamed, keep the stored name, as in class ...(Event, name={name!r}); if nothing emits it any more, "
-    "keep the class and its @applies method; if no entity needs it, `actorkit journal forget JOURNAL {type} {name}`"
+    "If the class was renamed, keep the stored name: class ...(Event, name={name!r}). If nothing emits it any more, "
+    "keep the class and its @applies method. If no entity needs it, run `actorkit journal forget JOURNAL {type} "
+    "{name}`."
 )
 _UNREADABLE = (
-    "declare class {event}(Event, version={new}), and lift the stored form by @upcasts({event}, version={old})"
+    "Declare class {event}(Event, version={new}), and convert the stored events with @upcasts({event}, version={old})."
 )
 _MISREAD = (
-    "let it mean the same again (a renamed member of an enum keeps its former name as a second one, OLD = NEW), or "
-    "give the method another name; once nothing of it is stored or under way, `actorkit journal forget JOURNAL {type} "
-    "{name}`"
+    "Restore the former meaning (keep the old name of a renamed enum member as an alias, OLD = NEW), or give the "
+    "method another name. Once no such call is stored or in flight, run `actorkit journal forget JOURNAL {type} "
+    "{name}`."
 )
 _LACKING = (
-    "if it was renamed, keep the stored name: field(name=...); if it is new, say that its default is right for earlier "
-    f"events: added(default=...); else, and for the fields of a dataclass, {_UNREADABLE}"
+    "If the field was renamed, keep the stored name: field(name=...). If it is new, declare its value for earlier "
+    f"events: added(default=...). Otherwise, and for the fields of a dataclass, raise the version. {_UNREADABLE}"
 )
 
 
@@ -95,8 +96,8 @@ class KnownForms:
                 fields = ", ".join(map(repr, left_out(form, event.payload)))
                 if fields:
                     raise DeclarationError(
-                        f"event {event.type!r} cannot be stored in version {event.version}: earlier releases would "
-                        f"read the default of {fields}, so have @downcasts return that, too"
+                        f"Event {event.type!r} cannot be stored in version {event.version}, because earlier releases "
+                        f"would read the default of {fields}. Make the @downcasts function return these fields too."
                     )
 
     def of(self, entity_type: str, events: Sequence[NewEvent]) -> tuple[EventForm, ...]:
@@ -216,7 +217,7 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
         missing = next((step for step in range(version, current) if step not in event.event_upcasters), None)
         if missing is not None:
             advice = f"declare @upcasts({event.__name__}, version={missing})"
-            yield f"{what}: nothing lifts version {missing}", advice, False
+            yield f"{what}: there is no upcaster from version {missing}", advice, False
     elif form != stored_form(entity_type.forms[name]):
         for field, why, lacking, misread in misfits(entity_type.forms[name], form):
             advice = _LACKING if lacking else _UNREADABLE

@@ -123,7 +123,10 @@ def _altered_beside_fields(cls: Any, meant: Sequence[Any], kept: Sequence[Any], 
 
 def _altered_elements(meant: Sequence[Collection[Any]], kept: Sequence[Collection[Any]], name: str) -> str | None:
     if [*map(len, meant)] != [*map(len, kept)]:
-        return f"{name.removesuffix('[...]').removeprefix('a key of ')} would come back with another number of elements"
+        return (
+            f"{name.removesuffix('[...]').removeprefix('a key of ')} would be read back with a different number of "
+            "elements"
+        )
     return _altered([*chain.from_iterable(meant)], [*chain.from_iterable(kept)], name)
 
 
@@ -134,9 +137,10 @@ def _on_the_clock(moment: datetime | time) -> tuple[object, ...]:
 
 
 def _differs(name: str, meant: Any, kept: Any) -> str:
-    way_out = ": declare tuple[...] to keep it" if (meant.__class__, kept.__class__) == (tuple, list) else ""
+    way_out = ". Declare it as tuple[...] to keep it" if (meant.__class__, kept.__class__) == (tuple, list) else ""
     return (
-        f"{name or 'it'} is {repr(meant)[:_SHOWN_CHARS]}, and would come back as {repr(kept)[:_SHOWN_CHARS]}{way_out}"
+        f"{name or 'the value'} is {repr(meant)[:_SHOWN_CHARS]}, but would be read back as "
+        f"{repr(kept)[:_SHOWN_CHARS]}{way_out}"
     )
 
 
@@ -156,7 +160,9 @@ def shared(value: Any) -> str | None:
                 ids = {*map(id, these)}
                 places = [place for place, others in known if not ids.isdisjoint(others)]
                 if len(ids) < len(these) or places:
-                    return f"{name} is the same object as {(*places, name)[0]}, and would come back as another"
+                    return (
+                        f"{name} is the same object as {(*places, name)[0]}, but would be read back as a separate copy"
+                    )
                 known.append((name, ids))
             if issubclass(cls, dict):
                 left.append((f"{name}[...]", [*chain.from_iterable(each.values() for each in these)]))

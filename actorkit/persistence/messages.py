@@ -55,7 +55,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
             stored = decode_stored_call(data)
             handler = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
             if handler is None or handler.kind != "command":
-                raise TypeError("it has no such command (any more)")
+                raise TypeError("the entity has no such command")
             args = handler.signature.decode_sent(stored.arguments, stored.digest)
         except Exception as error:
             what = "a message" if stored is None else f"{stored.handler!r}"

@@ -23,12 +23,12 @@ _INBOX: Final = "inbox/"
 """The prefix of the sender of a posted command. One that does not fit is dead-lettered, so it stops no start."""
 
 _NO_COMMAND: Final = (
-    "if the method was renamed, keep the stored name: @command(name={name!r}); if it was removed, keep a command of "
-    "this name, which may do nothing, until these calls have been delivered"
+    "If the method was renamed, keep the stored name: @command(name={name!r}). If it was removed, keep a command of "
+    "this name, which may do nothing, until these calls have been delivered."
 )
 _OTHER_PARAMETERS: Final = (
-    "keep the old parameters in a method marked with @command(name={name!r}) until these calls have been delivered, "
-    "and give the changed command another name; a new parameter only needs a default"
+    "Keep the old parameters in a method marked with @command(name={name!r}) until these calls have been delivered, "
+    "and give the changed command another name. A new parameter only needs a default."
 )
 
 
@@ -71,7 +71,7 @@ def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | Non
     try:
         handler.signature.decode_sent(call.arguments, call.digest)
     except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
-        return f"the stored arguments do not fit {error}", _OTHER_PARAMETERS.format(name=call.handler)
+        return f"the stored arguments do not match {error}", _OTHER_PARAMETERS.format(name=call.handler)
     return None
 
 

@@ -46,14 +46,19 @@ class Published(Generic[A, R]):
 
     def __init__(self, function: Callable[[Any], Any], *, version: int = 1, indexes: Sequence[Index] = ()) -> None:
         if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
-            raise DeclarationError(f"{function!r} is published: it must be a plain method, which is not async")
+            raise DeclarationError(
+                f"@published cannot decorate {function!r}. Apply it to a plain method that is not async."
+            )
         if any(each.default is each.empty for each in list(inspect.signature(function).parameters.values())[1:]):
-            raise DeclarationError(f"{function.__qualname__} is published, so nobody gives it arguments: it takes none")
+            raise DeclarationError(
+                f"{function.__qualname__} is published, so it cannot take arguments. Remove all parameters except self."
+            )
         if not isinstance(indexes, Sequence) or not all(isinstance(index, Index) for index in indexes):
-            raise DeclarationError(f"{function.__qualname__} needs indexes=[by('region'), ...], not {indexes!r}")
+            raise DeclarationError(f"{function.__qualname__} needs indexes=[by('region'), ...], not {indexes!r}.")
         if not 1 <= version <= _VERSION_MAX:
             raise DeclarationError(
-                f"the version of what {function.__name__} publishes is 1 to {_VERSION_MAX}, not {version}"
+                f"The version of the published method {function.__name__} must be from 1 to {_VERSION_MAX}, not "
+                f"{version}."
             )
         self.function = function
         self.name = function.__name__
@@ -75,7 +80,7 @@ class Published(Generic[A, R]):
         """Takes the type of the value from the method's annotation. Raises ``DeclarationError`` where it cannot."""
         where = f"{cls.__qualname__}.{self.name}"
         self.type = _declared_type(where, self.function, namespace)
-        self._encoding = Encoding(self.type, f"what {where} publishes cannot travel between nodes")
+        self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized")
         self.indexed = declared_indexes(where, self.type, self._indexes)
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
@@ -97,9 +102,9 @@ class Published(Generic[A, R]):
             data, shown, comes_back = b"", None, False
         if not comes_back:
             # This takes longer, knows values that do not even equal themselves, and says what is to blame.
-            data, shown = encoding.store(value, f"what {self.name} publishes")
+            data, shown = encoding.store(value, f"the published value of {self.name}")
         if len(data) > PUBLISHED_MAX_BYTES:
-            check_size(f"what {self.name} publishes", data, PUBLISHED_MAX_BYTES)
+            check_size(f"the published value of {self.name}", data, PUBLISHED_MAX_BYTES)
         return Shown(shown, data)
 
     def value(self, actor: Any) -> Any:
@@ -113,7 +118,7 @@ class Published(Generic[A, R]):
             value: R = self._encoding.decode(data)
             return value
         except UNDECODABLE as error:
-            raise ValueError(f"no value of what {self.name} publishes: {error}") from error
+            raise ValueError(f"The data is not a valid published value of {self.name}: {error}") from error
 
     @property
     def is_coded(self) -> bool:
@@ -158,11 +163,15 @@ def published(
 def _declared_type(where: str, function: Callable[..., Any], namespace: Mapping[str, Any]) -> Any:
     hints = hints_of(where, function, namespace)
     if "return" not in hints:
-        raise DeclarationError(f"{where} does not say what it publishes: annotate it, as in -> int | None")
+        raise DeclarationError(
+            f"The published method {where} has no return annotation. Add one, such as -> int | None."
+        )
     declared = hints["return"]
     if get_origin(declared) in (Union, types.UnionType):
         members = tuple(member for member in get_args(declared) if member is not type(None))
         return members[0] if len(members) == 1 else Union[members]  # noqa: UP007 - made at run time
     if declared is type(None):
-        raise DeclarationError(f"{where} publishes nothing but None: annotate it with the type of its values")
+        raise DeclarationError(
+            f"The published method {where} is annotated to return only None. Annotate it with the type of its values."
+        )
     return declared

@@ -50,21 +50,21 @@ class Signature:
         self.where = f"{owner}.{self.name}"
         hints = hints_of(self.where, function, namespace)
         if "return" not in hints:
-            raise DeclarationError(f"{self.where} does not say what it returns: annotate it (-> None for nothing)")
+            raise DeclarationError(f"{self.where} has no return annotation. Add one, or -> None if it returns nothing.")
         parameters = list(inspect.signature(function).parameters.values())[bound:]
         fields = [self._field(parameter, hints) for parameter in parameters]
         self._left_open = {name: kind for name in hints if (kind := _kind_left_open(hints[name])) is not None}
         self.positional = sum(parameter.kind in _POSITIONAL for parameter in parameters)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is inspect.Parameter.KEYWORD_ONLY)
         self.returns = hints["return"]
-        self.reply = Encoding(self.returns, f"the reply of {self.where} cannot travel in a message")
+        self.reply = Encoding(self.returns, f"The return type of {self.where} cannot be serialized")
         try:
             self._struct = msgspec.defstruct(
                 f"{self.name}_arguments", fields, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False
             )
         except TypeError as error:
-            raise DeclarationError(f"{self.where} cannot travel in a message: {error}") from error
-        self._arguments = Encoding(self._struct, f"{self.where} cannot travel in a message")
+            raise DeclarationError(f"The parameters of {self.where} cannot be serialized: {error}") from error
+        self._arguments = Encoding(self._struct, f"The parameters of {self.where} cannot be serialized")
         self.is_coded = self._arguments.is_coded or self.reply.is_coded
         """See ``Encoding``."""
         self.arguments_are_values = self._arguments.is_value
@@ -85,18 +85,20 @@ class Signature:
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
         name, default = parameter.name, parameter.default
         if parameter.kind not in _POSITIONAL and parameter.kind is not inspect.Parameter.KEYWORD_ONLY:
-            raise DeclarationError(f"{self.where} takes *{name}: name its parameters, since they are stored")
+            raise DeclarationError(
+                f"{self.where} takes *{name}, but arguments are stored by name. Declare each parameter explicitly."
+            )
         if name not in hints:
-            raise DeclarationError(f"the parameter {name!r} of {self.where} has no type: annotate it")
+            raise DeclarationError(f"The parameter {name!r} of {self.where} has no type annotation. Add one.")
         declared = hints[name]
         if default is inspect.Parameter.empty:
             return name, declared
-        encoding = Encoding(declared, f"{self.where} cannot travel in a message")
+        encoding = Encoding(declared, f"The parameters of {self.where} cannot be serialized")
         try:
             default = encoding.store(_of_kind(_kind_left_open(declared), default), name)[1]
         except TypeError as error:
             raise DeclarationError(
-                f"the default of a parameter of {self.where} is none of its type: {error}"
+                f"The default of a parameter of {self.where} does not match its type: {error}"
             ) from error
         # Whoever gets a default may change it.
         make = (lambda: default) if encoding.is_value else (lambda: deepcopy(default))
@@ -119,10 +121,10 @@ class Signature:
             if are_plain(filled, self._plain):
                 return filled
         if len(args) > self.positional:
-            raise TypeError(f"{self.where} takes at most {self.positional} positional arguments, not {len(args)}")
+            raise TypeError(f"{self.where} takes at most {self.positional} positional arguments, not {len(args)}.")
         named = dict(zip(self._names, args, strict=False))
         if twice := named.keys() & kwargs.keys():
-            raise TypeError(f"{self.where} got two values for {', '.join(map(repr, sorted(twice)))}")
+            raise TypeError(f"{self.where} got two values for {', '.join(map(repr, sorted(twice)))}.")
         named.update(kwargs)
         for name, kind in self._left_open.items():
             if name in named:
@@ -189,7 +191,7 @@ class Signature:
         # The digest alone does not tell: what is a default here may have been none there.
         may_lack = self.has_records and self.digest(args) != digest
         if may_lack and Counter(_names_in(arguments)) - Counter(_names_in(self.encode(args))):
-            raise TypeError("it runs another release, which does not know all that was sent")
+            raise TypeError("the node runs another release, which does not know all the fields that were sent")
         return args
 
     def _about_arguments(self, error: Exception) -> str:
@@ -241,7 +243,8 @@ def hints_of(where: str, function: Callable[..., Any], namespace: Mapping[str, A
         return get_type_hints(function, localns=dict(namespace), include_extras=True)
     except NameError as error:
         raise DeclarationError(
-            f"an annotation of {where} cannot be resolved: {error}; its types must be importable where it is defined"
+            f"An annotation of {where} cannot be resolved: {error}. Import its types at run time in the module that "
+            "defines it."
         ) from error
 
 

@@ -37,9 +37,9 @@ __all__ = [
 _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
-OTHER_CODE: Final = "made by other code: the @applies methods, or what they use, have changed since"
+OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
 """The reason for ignoring a snapshot that was right under an earlier release."""
-OTHER_HISTORY: Final = "of another history: its event is not the journal's"
+OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
 UNFIT: Final = "undecodable"
 
 
@@ -119,7 +119,7 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
     try:
         opened = _decoder.decode(body)
         if opened.format != _FORMAT:
-            return "of another format"
+            return "in another format"
         if opened.code != fingerprint(entity_type.state):
             return OTHER_CODE
         if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:

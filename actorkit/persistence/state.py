@@ -41,7 +41,7 @@ class State(msgspec.Struct):
         super().__init_subclass__()
         if not isinstance(cls.appliers, dict):
             raise DeclarationError(
-                f"{cls.__qualname__}.appliers would hide what actorkit keeps under that name: give the field another"
+                f"{cls.__qualname__}.appliers would hide an attribute that actorkit uses. Rename the field."
             )
         appliers = dict(cls.appliers)
         for name, member in cls.__dict__.items():
@@ -51,7 +51,8 @@ class State(msgspec.Struct):
             other = appliers.get(event)
             if other is not None and other.__qualname__.rpartition(".")[0] == cls.__qualname__:
                 raise DeclarationError(
-                    f"{cls.__qualname__} applies {event.__qualname__} twice, again in {name}: keep one"
+                    f"{cls.__qualname__} applies {event.__qualname__} twice, the second time in {name}. Keep one "
+                    "@applies method per event."
                 )
             appliers[event] = member
         cls.appliers = appliers
@@ -74,8 +75,8 @@ def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E
         _check(function)
         if hasattr(function, "applies_event"):
             raise DeclarationError(
-                f"{function.__qualname__} is marked with @applies twice: give each event a method of its own; "
-                "they may call a common one"
+                f"{function.__qualname__} is marked with @applies twice. Give each event its own method; these may "
+                "call a shared one."
             )
         cast("_Marked", function).applies_event = event
         return function
@@ -87,14 +88,19 @@ def _check(function: Callable[..., Any]) -> None:
     """Raises ``DeclarationError`` for a method that waits, or that returns something, which nobody would get."""
     name = getattr(function, "__qualname__", repr(function))
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-        raise DeclarationError(f"{name} applies an event, at once and on each replay: make it a plain def")
+        raise DeclarationError(
+            f"{name} is an @applies method, which must run synchronously. Make it a plain def without yield."
+        )
     try:
         tree = ast.parse(dedent(inspect.getsource(function)))
     except (OSError, TypeError, SyntaxError, ValueError):
         # Without its source it is found out when the event is emitted.
         return
     if any(map(_returns_something, _statements(tree))):
-        raise DeclarationError(f"{name} applies an event by changing the state: what it returns is lost")
+        raise DeclarationError(
+            f"{name} returns a value, which would be lost. An @applies method must change the state in place and "
+            "return None."
+        )
 
 
 def _returns_something(node: ast.AST) -> bool:

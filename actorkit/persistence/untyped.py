@@ -42,7 +42,9 @@ def tagged(value: Any, name: str) -> Any:
     if cls is dict:
         for key in value:
             if not isinstance(key, _PLAIN):
-                raise TypeError(f"a key of {name} is {repr(key)[:100]}: only text, bytes and numbers are kept as keys")
+                raise TypeError(
+                    f"A key of {name} is {repr(key)[:100]}, which cannot be stored. Use text, bytes or numbers as keys."
+                )
         return {tagged(key, f"a key of {name}"): tagged(each, f"{name}[{key!r}]") for key, each in value.items()}
     if cls in _CODES:
         code = _CODES.index(cls)
@@ -54,13 +56,13 @@ def tagged(value: Any, name: str) -> Any:
     if isinstance(value, enum.StrEnum):
         return value.value
     raise TypeError(
-        f"{name} is {repr(value)[:100]}, which would come back as something else: use numbers, text, bytes, dates, and "
-        "lists, tuples, sets or maps of these; of an enum the name"
+        f"{name} is {repr(value)[:100]}, which would be read back as a different value. Use numbers, text, bytes, "
+        "dates, or lists, tuples, sets or dicts of these. For an enum member, use its name."
     )
 
 
 def restored(code: int, data: memoryview) -> Any:
     """Reads an extension; for a decoder's ``ext_hook``. Raises ``ValueError`` for one that is not known."""
     if not 0 <= code < len(_CODES):
-        raise ValueError(f"there is no extension {code}")
+        raise ValueError(f"The MessagePack extension type {code} is unknown.")
     return cast("object", msgspec.msgpack.decode(data, type=_CODES[code], ext_hook=restored))

@@ -132,7 +132,10 @@ class BodyLoop(BareLoop):
         finally:
             sys.set_asyncgen_hooks(*hooks)
             events._set_running_loop(before)  # noqa: SLF001 - as above
-        raise RuntimeError("the workflow runs in a circle without waiting for anything")
+        raise RuntimeError(
+            "The workflow function is in a busy loop that never waits for a step, a signal or a timer. Await one of "
+            "these in the loop."
+        )
 
     @property
     def next_timer_us(self) -> int | None:
@@ -275,8 +278,8 @@ class BodyLoop(BareLoop):
             return True
         if self._rules > 1:
             raise TypeError(
-                f"asyncio.as_completed would start the items of this {kind.__name__} in another order on each "
-                "replay: give it a list of coroutines, or tasks"
+                f"asyncio.as_completed would start the items of this {kind.__name__} in another order on each replay. "
+                "Give it a list of coroutines, or tasks."
             )
         return False
 
@@ -303,8 +306,8 @@ class BodyLoop(BareLoop):
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(
-            f"the body of a workflow has no {reach.value} (it asked for {what}), since it is run again after each "
-            "interruption: put that into an async function marked with @step, and await it"
+            f"A workflow function must be deterministic, so it has no {reach.value} (it asked for {what}). Move that "
+            "code into a function marked with @step, and await it."
         )
 
     def _has_no_life(self, *_: Any, **__: Any) -> Any:

@@ -36,9 +36,13 @@ class Workflow(Generic[P, R]):
         self, function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], *, name: str = "", version: int = 1
     ) -> None:
         if not inspect.iscoroutinefunction(function):
-            raise DeclarationError(f"@workflow decorates an async function, not {function!r}")
+            raise DeclarationError(
+                f"@workflow decorates an async function, not {function!r}. Declare it with async def."
+            )
         if type(version) is not int or version < 1:
-            raise DeclarationError(f"the version of {function.__qualname__} is at least 1, and whole, not {version}")
+            raise DeclarationError(
+                f"The version of {function.__qualname__} must be an integer of at least 1, not {version}."
+            )
         self.function = function
         self.name = name or function.__name__
         self.version = version
@@ -51,7 +55,7 @@ class Workflow(Generic[P, R]):
         """Serializes the arguments of a new run. Raises `TypeError` if they do not match the signature."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode(bound)
-        check_size(f"what {self.name} is given", arguments, GIVEN_MAX_BYTES)
+        check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:

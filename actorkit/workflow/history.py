@@ -219,7 +219,9 @@ class RunHistory(
         if not state.phase:
             self._begin(beginning)
         elif (state.next or state).digest != beginning.digest:
-            raise Rejected("it was started before with other arguments: give another run another id")
+            raise Rejected(
+                f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
+            )
         return state.is_over
 
     @command
@@ -242,13 +244,21 @@ class RunHistory(
         self._check_under_way()
         for_next = state.next is not None
         if not for_next and self._waits_about_others(name, about):
-            raise Rejected(f"it waits for {name} about something else than this: look at it again")
+            raise Rejected(
+                f"Run {self._entity.pid} waits for {name} about something else. Check its status(), and send the "
+                "signal with the current value of about=."
+            )
         pending = state.next_signals if for_next else state.signals
         if len(pending) >= _SIGNALS_MAX:
-            raise Rejected(f"it has {_SIGNALS_MAX} signals that it has not looked at")
+            raise Rejected(
+                f"Run {self._entity.pid} already has {_SIGNALS_MAX} pending signals. Send this one again later."
+            )
         pending_bytes = sum(len(each.name) + len(each.value) + _SIGNAL_EXTRA_BYTES for each in pending)
         if pending and pending_bytes + len(value) > GIVEN_MAX_BYTES:
-            raise Rejected(f"its pending signals would exceed {GIVEN_MAX_BYTES} bytes: send this one again later")
+            raise Rejected(
+                f"The pending signals of run {self._entity.pid} would exceed {GIVEN_MAX_BYTES} bytes. Send this one "
+                "again later."
+            )
         self.emit(Signalled(name, value, about, self.context.now_us, for_next))
         if not for_next:
             self._wake()
@@ -260,7 +270,7 @@ class RunHistory(
         self._check_under_way()
         for_next = state.next is not None
         if state.committed and not for_next:
-            raise Rejected("it has made its decision, and cannot be cancelled any more")
+            raise Rejected(f"Run {self._entity.pid} has committed, so it cannot be cancelled any more.")
         if not _has_cancel(state.next_signals if for_next else state.signals):
             self.emit(Signalled("", b"", b"", self.context.now_us, for_next))
         self._wake()
@@ -287,9 +297,11 @@ class RunHistory(
         state = self.state
         self._check_under_way()
         if state.phase != Phase.HELD:
-            raise Rejected(f"it is {state.phase}, and only a held run can be rewound")
+            raise Rejected(f"Run {self._entity.pid} is {state.phase}, and only a held run can be rewound.")
         if (began_at, after) != (state.began_at, state.chain):
-            raise Rejected("its history has changed meanwhile: look at it and rewind again")
+            raise Rejected(
+                f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
+            )
         self.emit(Rewound(keep, signals))
         self._wake()
 
@@ -349,7 +361,7 @@ class RunHistory(
             now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
         why = now.why
         if state.phase == Phase.HELD and _has_cancel(state.signals):
-            why += "; it was cancelled, and hears of that once its code lets it go on"
+            why += "; the run was cancelled, which takes effect once it is no longer held"
         waits = {name: about.hex() for name, about in state.waits}
         return RunStatus(state.phase, why, waits, now.step, now.attempt, now.error, now.waiting_for)
 
@@ -358,7 +370,7 @@ class RunHistory(
         """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
         state = self.state
         if not state.phase:
-            raise Rejected("there is no run of this id")
+            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started.")
         return (state.result, state.refusal) if state.is_over else None
 
     # ----------------------------------------------------------------------------------------- asked by whoever runs it
@@ -390,7 +402,7 @@ class RunHistory(
         """
         state, now = self.state, to.activity
         if (to.began_at, to.after) != (state.began_at, state.chain) or state.is_over:
-            raise Late("somebody else runs it")
+            raise Late("Another node is executing this run.")
         self._store_progress(to)
         step = now.step[:_STEP_MAX_CHARS]
         rests = to.phase == Phase.WAITING
@@ -504,9 +516,9 @@ class RunHistory(
 
     def _check_under_way(self) -> None:
         if not self.state.phase:
-            raise Rejected("there is no run of this id")
+            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started.")
         if self.state.is_over:
-            raise Rejected(f"it has ended: it is {self.state.phase}")
+            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 
 
 HANDLERS: Final = entity_type_of(RunHistory).handlers

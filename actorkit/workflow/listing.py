@@ -69,9 +69,9 @@ class RunListing:
     ) -> None:
         wanted = set(PHASES if phase is None else [phase] if isinstance(phase, str) else phase)
         if unknown := wanted.difference(PHASES):
-            raise ValueError(f"{min(map(repr, unknown))} is not a phase of a run: use one of {', '.join(PHASES)}")
+            raise ValueError(f"{min(map(repr, unknown))} is not a phase of a run. Use one of {', '.join(PHASES)}.")
         if started_before is not None and started_before.utcoffset() is None:
-            raise ValueError("started_before has no time zone: pass an aware datetime, such as datetime.now(UTC)")
+            raise ValueError("started_before has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
         self._store = store
         self._workflow = workflow
         self._phases: list[str] = [each for each in PHASES if each in wanted]
@@ -90,7 +90,7 @@ class RunListing:
     async def page(self, limit: int = 100, *, after: str | None = None) -> RunPage:
         """At most ``limit`` runs (1 to 1,000). Raises ``ValueError`` if ``after`` is no ``next`` of this listing."""
         if not 1 <= limit <= _PAGE_MAX:
-            raise ValueError(f"a page has 1 to {_PAGE_MAX:,} runs, not {limit}: use `async for` to get all of them")
+            raise ValueError(f"A page has 1 to {_PAGE_MAX:,} runs, not {limit}. Use `async for` to get all of them.")
         phases, position = self._phases, None
         if after is not None:
             cursor = self._decode(after)
@@ -118,7 +118,7 @@ class RunListing:
             cursor = None
         if cursor is None or cursor.phase not in self._phases or not cursor.stream.startswith(f"{self._workflow}/"):
             raise ValueError(
-                f"after={after!r:.40} is not a cursor of this listing: pass the `next` of one of its pages"
+                f"after={after!r:.40} is not a cursor of this listing. Pass the `next` of one of its pages."
             )
         return cursor
 

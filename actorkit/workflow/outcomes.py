@@ -77,7 +77,7 @@ def checked_refusal(refusal: Rejected) -> bytes:
         check_size("the rejection", stored, _REFUSAL_MAX_BYTES)
         str(stored_refusal(stored)).encode()
     except Exception as error:
-        raise TypeError(f"{type(refusal).__name__} has no stored form: {error}") from error
+        raise TypeError(f"The rejection {type(refusal).__name__} cannot be serialized: {error}") from error
     return stored
 
 

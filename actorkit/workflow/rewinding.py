@@ -25,9 +25,9 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     status = await Call[RunStatus](region, pid, HANDLERS["status"], ())
     if status.phase != Phase.HELD:
         raise Rejected(
-            f"it is {status.phase}, and only a held run can be rewound"
+            f"The run is {status.phase}, and only a held run can be rewound."
             if status.phase
-            else "there is no run of this id"
+            else "There is no run of this id."
         )
     situation = await Call[Situation](region, pid, HANDLERS["situation"], ())
     reader = HistoryReader(journal, str(pid), situation)
@@ -35,13 +35,15 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     keep = _place_of(step, outcomes)
     committed_after = reader.committed_after
     if committed_after is not None and not 0 <= committed_after <= keep:
-        raise Rejected(f"it has committed, and cannot go back to {outcomes[keep].key}: fix its code, or terminate it")
+        raise Rejected(
+            f"The run has committed, so it cannot go back to {outcomes[keep].key}. Fix its code, or terminate it."
+        )
     dropped = [outcome for outcome in outcomes[keep:] if not outcome.is_time and not outcome.is_cancel]
     acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
     if acted and not force:
         raise Rejected(
-            f"that would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects stay: "
-            "rewind to a later step, or force it"
+            f"Rewinding would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects "
+            "would remain. Rewind to a later step, or use force."
         )
     signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
     await Call[None](region, pid, HANDLERS["rewind"], (situation.began_at, situation.chain, keep, signals))
@@ -55,7 +57,7 @@ def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
         if step in (outcome.key, outcome.name, ".".join(_called(outcome))) and step:
             return place
     newest = _listed([outcome.key for _, outcome in reversed(steps)]) or "none"
-    raise Rejected(f"it has no finished step {step!r}; its newest steps are: {newest}")
+    raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
 
 
 def _called(outcome: StepOutcome) -> tuple[str, ...]:

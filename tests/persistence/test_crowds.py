@@ -90,7 +90,7 @@ async def test_a_call_is_awaited_once_also_by_tasks(nodes: Nodes) -> None:
     system = await nodes.start()
     for call in (system.get(Account, "a").balance(), system.get(Account, "a").put(1)):
         await asyncio.create_task(call)
-        with pytest.raises(RuntimeError, match="awaited before"):
+        with pytest.raises(RuntimeError, match="already awaited"):
             await asyncio.create_task(call)
 
 

@@ -113,7 +113,7 @@ def test_an_event_field_that_cannot_be_encoded_is_refused() -> None:
         @applies(Strange)
         def strange(self, event: Strange) -> None: ...
 
-    with pytest.raises(DeclarationError, match="Strange cannot be encoded"):
+    with pytest.raises(DeclarationError, match="Strange cannot be serialized"):
 
         class Bad(PersistentActor[Strangeness, Strange]):
             pass
@@ -139,14 +139,14 @@ def test_a_state_field_without_a_default_is_refused() -> None:
         @applies(Opened)
         def opened(self, event: Opened) -> None: ...
 
-    with pytest.raises(DeclarationError, match="give each of its fields a default"):
+    with pytest.raises(DeclarationError, match="fields a default"):
 
         class Bad(PersistentActor[NoDefault, Opened]):
             pass
 
 
 def test_handlers_that_cannot_travel_are_refused() -> None:
-    with pytest.raises(DeclarationError, match="does not say what it returns"):
+    with pytest.raises(DeclarationError, match="return annotation"):
 
         class NoReturn(PersistentActor[Door, Opened]):
             @command
@@ -171,7 +171,7 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
             @query
             def go(self, **by: str) -> None: ...
 
-    with pytest.raises(DeclarationError, match="cannot travel"):
+    with pytest.raises(DeclarationError, match=r"Unencodable\.go cannot be serialized"):
 
         class Unencodable(PersistentActor[Door, Opened]):
             @command
@@ -199,7 +199,7 @@ def test_an_async_handler_is_deprecated_and_an_async_generator_is_refused() -> N
             @command
             async def go(self) -> None: ...
 
-    with pytest.raises(DeclarationError, match=r"look is a query and async.*make it a plain def"):
+    with pytest.raises(DeclarationError, match=r"query .*look is async"):
 
         class Streaming(PersistentActor[Door, Opened]):
             @query
@@ -212,20 +212,20 @@ class Bare:
 
 
 def test_what_cannot_be_published_is_refused() -> None:
-    with pytest.raises(DeclarationError, match=r"Bad\.shown does not say what it publishes"):
+    with pytest.raises(DeclarationError, match=r"Bad\.shown has no return annotation"):
 
         class Bad(PersistentActor[Door, Opened]):
             @published
             def shown(self):  # type: ignore[no-untyped-def]
                 return 1
 
-    with pytest.raises(DeclarationError, match="publishes nothing but None"):
+    with pytest.raises(DeclarationError, match="only None"):
 
         class Nothing(PersistentActor[Door, Opened]):
             @published
             def shown(self) -> None: ...
 
-    with pytest.raises(DeclarationError, match="Bare has no form in MessagePack"):
+    with pytest.raises(DeclarationError, match=r"Bare .*MessagePack"):
 
         class Unencodable(PersistentActor[Door, Opened]):
             @published
@@ -237,7 +237,7 @@ def test_what_cannot_be_published_is_refused() -> None:
             @published
             def shown(self) -> NoSuchType: ...  # type: ignore[name-defined]  # noqa: F821
 
-    with pytest.raises(DeclarationError, match="must be a plain method"):
+    with pytest.raises(DeclarationError, match="@published cannot decorate"):
 
         class Waiting(PersistentActor[Door, Opened]):
             @published
@@ -248,8 +248,8 @@ def test_what_cannot_be_published_is_refused() -> None:
 @pytest.mark.parametrize(
     ("declare", "error"),
     [
-        (lambda: published(2), "must be a plain method"),  # type: ignore[call-overload]
-        (lambda: published(lambda self, x: x), "it takes none"),  # type: ignore[call-overload]
+        (lambda: published(2), "@published cannot decorate"),  # type: ignore[call-overload]
+        (lambda: published(lambda self, x: x), "arguments"),  # type: ignore[call-overload]
         (lambda: published(indexes=["n"])(lambda self: 1), "needs indexes="),  # type: ignore[list-item]
         (lambda: published(indexes=by("n"))(lambda self: 1), "needs indexes="),  # type: ignore[call-overload]
     ],
@@ -287,7 +287,7 @@ def test_what_is_published_travels_as_its_declared_type() -> None:
     data = msgspec.msgpack.encode(moment.isoformat())
     assert since.decode(data) == moment
     for wrong in (b"", b"\xc0", b"\x05", b"\xff" * 10, data[:-1], data + b"x"):
-        with pytest.raises(ValueError, match="no value of what since publishes"):
+        with pytest.raises(ValueError, match="value of since"):
             since.decode(wrong)
 
 
@@ -299,7 +299,7 @@ def test_what_others_would_not_see_as_it_is_cannot_be_published(value: Any) -> N
             return value  # type: ignore[no-any-return]
 
     for strictly in (True, False):
-        with pytest.raises(TypeError, match="what since publishes"):
+        with pytest.raises(TypeError, match="value of since"):
             Clock.since.shown(None, strictly=strictly)
 
 
@@ -325,13 +325,13 @@ def test_a_field_that_would_hide_something_of_every_event_or_state_is_refused() 
 
 
 def test_an_applies_method_that_waits_or_returns_something_is_refused() -> None:
-    with pytest.raises(DeclarationError, match=r"Waiting\.opened applies an event, at once.*plain def"):
+    with pytest.raises(DeclarationError, match=r"Waiting\.opened .*plain def"):
 
         class Waiting(State):
             @applies(Opened)
             async def opened(self, event: Opened) -> None: ...
 
-    with pytest.raises(DeclarationError, match=r"Copied\.opened applies an event by changing the state"):
+    with pytest.raises(DeclarationError, match=r"Copied\.opened .*return None"):
 
         class Copied(State):
             open: bool = False
@@ -371,7 +371,7 @@ async def test_what_an_applies_method_returns_is_an_error_where_its_source_is_no
 
 
 def test_something_that_is_no_event_is_refused() -> None:
-    with pytest.raises(DeclarationError, match="no subclass of Event"):
+    with pytest.raises(DeclarationError, match="subclass of Event"):
 
         class Bad(PersistentActor[Door, str]):  # type: ignore[type-var]
             pass
@@ -393,7 +393,7 @@ def test_an_event_version_below_one_is_refused() -> None:
 
 
 def test_two_refusals_of_one_code_are_refused() -> None:
-    with pytest.raises(DeclarationError, match="tests.broke"):
+    with pytest.raises(DeclarationError, match=r"tests\.broke"):
 
         class Copy(Rejected, code="tests.broke"):
             pass
@@ -543,7 +543,7 @@ async def test_what_is_applied_is_what_the_journal_will_give_back(nodes: Nodes) 
 
     system = await nodes.start()
     assert await system.get(Lister, "l").take() == ["1"]
-    with pytest.raises(Exception, match="does not fit its own declaration"):
+    with pytest.raises(Exception, match="declared type"):
         await system.get(Lister, "l").wrong()
 
 
@@ -628,7 +628,7 @@ def test_old_versions_are_lifted_step_by_step() -> None:
 def test_a_newer_version_an_unknown_name_and_bytes_that_do_not_fit_are_told_apart() -> None:
     codec = EventCodec([Named, Opened])
     good = msgspec.msgpack.encode({"first": "A", "last": "B"})
-    with pytest.raises(UnknownEventVersion, match="newer one wrote it") as newer:
+    with pytest.raises(UnknownEventVersion, match="versions up to") as newer:
         codec.decode("named", 4, good, stream="x/y", sequence=7)
     assert (newer.value.stream, newer.value.sequence, newer.value.version) == ("x/y", 7, 4)
     with pytest.raises(UnknownEvent, match=r"door\.opened, named"):
@@ -651,7 +651,7 @@ def test_a_missing_upcaster_is_said_to_be_missing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("gives", "words"), [(None, r"None \(is a return missing\?\)"), ([1], "a list, not the event's members")]
+    ("gives", "words"), [(None, r"None \(is a return missing\?\)"), ([1], "a list instead of a dict")]
 )
 def test_an_upcaster_that_returns_no_members_is_named(gives: Any, words: str) -> None:
     class Forgetful(Event, name="forgetful", version=3):
@@ -668,7 +668,7 @@ def test_an_upcaster_that_returns_no_members_is_named(gives: Any, words: str) ->
 
 def test_upcasters_that_make_no_sense_are_refused() -> None:
     for version in (0, 3, 4):
-        with pytest.raises(DeclarationError, match="makes no sense"):
+        with pytest.raises(DeclarationError, match="upcaster from version"):
             upcasts(Named, version=version)(dict)
     with pytest.raises(DeclarationError, match="two upcasters"):
         upcasts(Named, version=1)(dict)
@@ -679,7 +679,7 @@ def test_downcasters_that_make_no_sense_are_refused() -> None:
         color: str
 
     for version in (0, 2, 3):
-        with pytest.raises(DeclarationError, match=f"cannot be stored in version {version}"):
+        with pytest.raises(DeclarationError, match=f"to version {version}"):
             downcasts(Painted, version=version)(dict)
     downcasts(Painted, version=1)(dict)
     with pytest.raises(DeclarationError, match="two downcasters"):

@@ -175,7 +175,7 @@ def test_the_same_holds_of_types_in_types(pair: tuple[Sample, Sample]) -> None:
 def missing(own: Any, stored: Any) -> list[str]:
     """The fields that only one of them has."""
     found = misfits(form_of(own), stored_form(form_of(stored)))
-    assert all(misfit.lacking or "it is gone" in misfit.why for misfit in found)
+    assert all(misfit.lacking or "removed" in misfit.why for misfit in found)
     return [misfit.field for misfit in found]
 
 
@@ -247,7 +247,7 @@ def test_a_type_that_has_itself_in_it_is_compared_once() -> None:
     stored = event_with(Leaf)
     assert fits(stored, stored)
     (misfit,) = misfits(form_of(event_with(OtherLeaf)), stored_form(form_of(stored)))
-    assert misfit == Misfit("it.size", "int is stored, which str does not read")
+    assert misfit == Misfit("it.size", "int is stored, which cannot be read as str")
 
 
 class Card(msgspec.Struct, tag=True):
@@ -263,7 +263,7 @@ def test_records_of_a_union_are_told_by_their_tags() -> None:
     assert fits(both, event_with(Card))
     assert fits(both, both)
     (misfit,) = misfits(form_of(event_with(Card)), stored_form(form_of(both)))
-    assert misfit.why == "{coins} is stored, which {number} does not read"
+    assert misfit.why == "{coins} is stored, which cannot be read as {number}"
     assert not fits(both, event_with(Money))
 
 

@@ -146,7 +146,7 @@ def test_a_value_comes_back_as_it_was_or_is_refused(typed: tuple[Any, Any]) -> N
     else:
         refusal = ""
     if refusal:
-        assert "would come back" in refusal
+        assert "read back" in refusal
         return
     assert altered(value, kept) is None
     assert msgspec.msgpack.encode(canonical(value)) == msgspec.msgpack.encode(canonical(kept))
@@ -216,7 +216,7 @@ def test_a_large_state_is_compared_in_a_moment_and_the_one_difference_found() ->
     kept = {number: [Payment(number)] for number in range(20_000)}
     assert altered(meant, kept) is None
     kept[17_000] = [Payment(1)]
-    assert altered(meant, kept, "paid") == "paid[...][...].cents is 17000, and would come back as 1"
+    assert altered(meant, kept, "paid") == "paid[...][...].cents is 17000, but would be read back as 1"
 
 
 # ------------------------------------------------------------------------------------------------------- equal calls
@@ -374,7 +374,7 @@ class Later:
 def test_a_call_with_records_is_taken_by_the_release_before_unless_something_would_be_lost() -> None:
     now, later = signature(Earlier.welcome), signature(Later.welcome)
     assert sent(later, now, LaterGuest("Ann")) == (Guest("Ann"),)
-    with pytest.raises(TypeError, match=r"does not know all that was sent|unknown field"):
+    with pytest.raises(TypeError, match=r"another release|unknown field"):
         sent(later, now, LaterGuest("Ann", "a@b"))
     with pytest.raises(TypeError, match="unknown field `note`"):
         sent(later, now, LaterGuest("Ann"), "late")
@@ -451,9 +451,7 @@ def test_a_field_of_structs_in_a_dataclass_is_refused() -> None:
     class Order:
         tags: list[str] = msgspec.field(default_factory=list)  # noqa: RUF009 - that is the mistake
 
-    with pytest.raises(
-        DeclarationError, match=r"Order\.tags .*: use dataclasses\.field, or make .*Order a msgspec\.Struct"
-    ):
+    with pytest.raises(DeclarationError, match=r"Order\.tags .*dataclasses\.field, .*Order a msgspec\.Struct"):
         Encoding(Order, "it cannot be stored")
 
 

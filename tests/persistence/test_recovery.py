@@ -301,7 +301,7 @@ async def test_an_event_of_a_newer_program_is_one_error_with_no_others_behind_it
     await journal.open(4)
     await put_directly(journal, "account/new", "tests.noted", 9, b"\x80", 0)
     system = await nodes.start(journal)
-    with pytest.raises(RecoveryFailed, match="a newer one wrote it") as failed:
+    with pytest.raises(RecoveryFailed, match="versions up to") as failed:
         await system.get(Account, "new").put(1)
     assert failed.value.__cause__ is None
     assert failed.value.__context__ is None

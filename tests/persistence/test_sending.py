@@ -186,15 +186,15 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
 @pytest.mark.parametrize(
     ("does", "error"),
     [
-        (lambda self: self.send(self.get(Account, "a").balance()), "changes nothing"),
-        (lambda self: refuse_if(self.steps()), "cannot wait for its answer: what two handlers share"),
-        (lambda self: refuse_if(self.step()), "is a call and not its answer"),
+        (lambda self: self.send(self.get(Account, "a").balance()), "is a query"),
+        (lambda self: refuse_if(self.steps()), "is a query"),
+        (lambda self: refuse_if(self.step()), "not its reply"),
         (lambda self: self.emit(Step), "emits <class"),
         (lambda self: self.get(Account, "a").put(1, idempotency_key="k"), "put.options(idempotency_key=...)"),
         (lambda self: self.send(self.get(Account, "a").put.options(idempotency_key="k")(1)), "takes no key"),
         (lambda self: self.send(self.get(Account, "a").put.options(deadline_s=1)(1)), "no deadline"),
-        (lambda self: self.send(self.get(Account, "a").put), "expected the call of a command"),
-        (lambda self: self.send(None), "expected the call of a command"),
+        (lambda self: self.send(self.get(Account, "a").put), "call of a command"),
+        (lambda self: self.send(None), "call of a command"),
         (lambda self: self.send(self.get(Account, "a").put("1")), "in the argument `amount`"),
         (lambda self: self.get(Account, "a").unheard_of(), "has only its commands and queries"),
         (lambda self: self.get(Account, "").put(1), "1 to 256"),
@@ -230,7 +230,7 @@ async def test_only_commands_decide(nodes: Nodes, does: Callable[[Any], None]) -
     Sender.does = does
     failed = await outcome(system.get(Sender, "s").look())
     assert isinstance(failed, HandlerFailed)
-    assert "is no command: only a command" in str(failed.__cause__)
+    assert "is no command" in str(failed.__cause__)
     await asyncio.sleep(30)
     assert await system.get(Sender, "s").steps() == []
     assert await system.get(Account, "a").balance() == 0

@@ -162,7 +162,7 @@ async def test_releases_follow_each_other_forward_and_back_and_no_call_fails(tmp
             for purse in STARRED:
                 why = str(await callers.ask(last, purse, "balance"))
                 assert "RecoveryFailed" in why
-                assert "a newer program wrote it" in why
+                assert "newer program wrote" in why
 
             await cluster.replace(2)
             assert [await callers.call(purse, "star") for purse in STARRED] == [2, 2, 2]

@@ -302,12 +302,12 @@ class Mixed(NamedTuple):
 @pytest.mark.parametrize(
     ("type", "index", "says"),
     [
-        (Slot, by("colour"), "has an index on 'colour', which its value lacks: it has region, price"),
-        (int, by("real"), "it is no record with fields"),
-        (Slot, by("region", "region"), "there is another one on it"),
-        (Mixed, by("tags"), "by value on 'tags': its type does not allow it"),
-        (Mixed, by_range("kind"), "by range on 'kind': its type does not allow it"),
-        (Mixed, by_range("name"), "values of its types do not compare"),
+        (Slot, by("colour"), "'colour', but its value has no such field. Its fields are region, price"),
+        (int, by("real"), "record with fields"),
+        (Slot, by("region", "region"), "'region', because the field already has one"),
+        (Mixed, by("tags"), "by value on 'tags', because the field's type"),
+        (Mixed, by_range("kind"), "by range on 'kind', because the field's type"),
+        (Mixed, by_range("name"), "'name', because the types in its union"),
         (Mixed, by_window("lasts", "lasts"), "by window on 'lasts'"),
     ],
 )

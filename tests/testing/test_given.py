@@ -243,7 +243,7 @@ def test_a_state_of_which_no_snapshot_is_kept_is_a_warning_that_names_the_field(
 
 def test_what_production_would_refuse_is_refused() -> None:
     given(Wrong).when(lambda wrong: wrong.wrong_reply()).fails(TypeError, "its reply")
-    given(Wrong).when(lambda wrong: wrong.emitting()).fails(RuntimeError, "is no command: only a command")
+    given(Wrong).when(lambda wrong: wrong.emitting()).fails(RuntimeError, "is no command")
     given(Wrong).when(lambda wrong: wrong.undeclared()).fails(DeclarationError, "which it does not declare")
     given(Pool, PoolCreated(3)).when(lambda pool: pool.reserve(1, "a" * 3)).emits(Reserved)
 
@@ -255,7 +255,7 @@ def test_a_refusal_whose_details_cannot_travel_is_a_failure() -> None:
 def test_after_its_handler_has_ended_an_actor_can_do_nothing() -> None:
     HALL.when(lambda hall: hall.let_out()).emits_nothing()
     for late in (lambda: Hall.escaped.emit(Removed("a")), lambda: Hall.escaped.context.now_us):
-        with pytest.raises(RuntimeError, match=r"no handler of tests\.hall/id is in progress"):
+        with pytest.raises(RuntimeError, match=r"handler of tests\.hall/id"):
             late()
     Hall.escaped = None
 

@@ -94,7 +94,7 @@ async def test_a_run_that_ends_between_two_pages_hides_no_other(system):
 async def test_a_wrong_filter_or_cursor_is_named(actor_system):
     system = await actor_system()
     await fill(system)
-    with pytest.raises(ValueError, match="'failed' is not a phase of a run: use one of running, waiting"):
+    with pytest.raises(ValueError, match=r"'failed' .* running, waiting"):
         system.runs(listed, phase="failed")
     with pytest.raises(ValueError, match="no time zone"):
         system.runs(listed, started_before=datetime(2030, 1, 1))  # noqa: DTZ001

@@ -72,7 +72,7 @@ async def held_agent(system, commits=False):
 async def test_rewind_repeats_a_step_under_its_key_and_loses_no_signal(actor_system):
     system = await actor_system()
     run = await held_agent(system)
-    with pytest.raises(Rejected, match="no finished step 'typo'; its newest steps are: signal Approval#1, ask_model#1"):
+    with pytest.raises(Rejected, match=r"'typo'.*: signal Approval#1, ask_model#1"):
         await run.rewind("typo")
     assert await run.rewind("ask_model") == ["ask_model#1", "signal Approval#1"]
     await reaches(run, "waiting")
@@ -83,7 +83,7 @@ async def test_rewind_repeats_a_step_under_its_key_and_loses_no_signal(actor_sys
 
 async def test_rewind_never_goes_back_beyond_a_commit(actor_system):
     run = await held_agent(await actor_system(), commits=True)
-    with pytest.raises(Rejected, match="it has committed"):
+    with pytest.raises(Rejected, match="has committed"):
         await run.rewind("ask_model", force=True)
 
 

@@ -33,7 +33,7 @@ async def test_as_completed_replays(actor_system):
 async def test_as_completed_of_coroutines_without_an_order_is_refused_before_any_runs(actor_system):
     run = (await actor_system()).get(quotes, "r")
     await run.start(False)
-    assert "give it a list of coroutines, or tasks" in (await reaches(run, "held")).why
+    assert "list of coroutines" in (await reaches(run, "held")).why
     assert effects == []
     gc.collect()
 
@@ -219,7 +219,7 @@ async def test_a_node_does_not_execute_a_run_of_a_higher_version(actor_system):
     await system.get(new, "r").start()
     system = await restarted(actor_system, system, old.runs)
     await system.get(old, "r").signal(Approval())
-    assert "it has version 2, and this node has version 1" in (await reaches(system.get(old, "r"), "held")).why
+    assert "version 2, and this node has version 1" in (await reaches(system.get(old, "r"), "held")).why
     assert effects == []
     system = await restarted(actor_system, system, new.runs)
     await system.get(new, "r").result()

@@ -199,7 +199,7 @@ async def test_large_pending_signals_are_rejected_before_they_block_the_run(acto
     run = (await actor_system()).get(offer, "r")
     await run.start(100)
     await run.signal(bytes(600_000))
-    with pytest.raises(Rejected, match="pending signals would exceed"):
+    with pytest.raises(Rejected, match=r"pending signals .* bytes"):
         await run.signal(bytes(600_000))
     await run.signal(Approval("eve"))
     assert await run.result() == "eve"

@@ -58,7 +58,7 @@ async def test_a_held_run_names_its_step_and_its_own_line_and_that_a_cancellatio
         while (status := await run.status()).phase != "held":
             await asyncio.sleep(0.01)
         assert f"at {__file__}:" in status.why
-    assert "it was cancelled" in status.why
+    assert "was cancelled" in status.why
     assert [row.step for row in await system.store.read_runs("parcel", "held", limit=9)] == ["pack"]
 
 
