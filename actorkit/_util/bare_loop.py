@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from concurrent.futures import Executor
 from enum import Enum
 from typing import Any
 
-__all__ = ["BareLoop", "Reach"]
+__all__ = ["BareLoop", "InlineExecutor", "Reach"]
 
 
 class Reach(Enum):
@@ -20,6 +22,10 @@ class Reach(Enum):
     CLOCK = "clock"
     WAITING = "time to wait in"
     RANDOMNESS = "randomness"
+
+
+class InlineExecutor(Executor):
+    """Marks work that needs no thread. A ``BareLoop`` calls it directly, where it refuses other executors."""
 
 
 def _refused(name: str, reach: Reach) -> Any:
@@ -36,8 +42,14 @@ class BareLoop(asyncio.AbstractEventLoop):
         """The error for whoever asks for something that there is not."""
         raise NotImplementedError
 
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        if not isinstance(executor, InlineExecutor):
+            raise self.refusal("loop.run_in_executor", Reach.THREADS)
+        future = self.create_future()
+        future.set_result(func(*args))
+        return future
+
     call_soon_threadsafe = _refused("call_soon_threadsafe", Reach.THREADS)
-    run_in_executor = _refused("run_in_executor", Reach.THREADS)
     set_default_executor = _refused("set_default_executor", Reach.THREADS)
     getaddrinfo = _refused("getaddrinfo", Reach.SOCKETS)
     getnameinfo = _refused("getnameinfo", Reach.SOCKETS)

@@ -18,14 +18,14 @@ from actorkit.persistence.calls import Call
 from actorkit.workflow.dependencies import step_dependencies
 from actorkit.workflow.history import Activity
 from actorkit.workflow.outcomes import StepOutcome, checked_refusal, refusal_as_stored
-from actorkit.workflow.parts import Tail
+from actorkit.workflow.parts import Channels, TooManyParts
 from actorkit.workflow.records import Attempts
 from actorkit.workflow.saving import UNSAVED_MAX, Saver
-from actorkit.workflow.scope import publisher, under_key
+from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.texts import error_text, storable
 from actorkit.workflow.threads import step_threads
-from actorkit.workflow.work import ChildWait, FunctionCall, Step, Wait
+from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait
 
 __all__ = ["Dispatcher"]
 
@@ -91,12 +91,14 @@ class _Job:
 class Dispatcher:
     """The steps of one run that have no outcome, other than waits for signals."""
 
-    def __init__(self, services: DriveServices, stream: str, driver: tuple[int, int], saver: Saver, tail: Tail) -> None:
+    def __init__(
+        self, services: DriveServices, stream: str, driver: tuple[int, int], saver: Saver, channels: Channels
+    ) -> None:
         self._services = services
         self._stream = stream
         self._driver = driver
         self._saver = saver
-        self._tail = tail
+        self._channels = channels
         self.changed: Callable[[], None] = _nothing
         """Called when there is a new outcome, something to save or a reason to hold the run, or the shard is lost."""
         self.outcomes: deque[StepOutcome] = deque()
@@ -107,6 +109,7 @@ class Dispatcher:
         self.children: dict[Step[Any], str] = {}
         """The steps that do nothing but wait for another run, with its stream."""
         self._jobs: dict[Step[Any], _Job] = {}
+        self._relays: set[_Job] = set()
         self._notable: dict[_Job, None] = {}
         """Jobs that have failed, or that go on although they are abandoned."""
         self._gated: deque[_Job] = deque()
@@ -118,6 +121,11 @@ class Dispatcher:
     def is_busy(self) -> bool:
         """True if there is more to do than to wait for other runs."""
         return len(self._jobs) > len(self.children)
+
+    @property
+    def only_follows(self) -> bool:
+        """True if there are steps, and all of them wait for other runs or relay their parts."""
+        return 0 < len(self._jobs) == len(self.children) + len(self._relays)
 
     @property
     def has_gated(self) -> bool:
@@ -223,7 +231,7 @@ class Dispatcher:
                 self._release(job)
             elif cancel:
                 job.task.cancel()
-        for held in (self._gated, self._notable, self.children):
+        for held in (self._gated, self._notable, self._relays, self.children):
             held.clear()
 
     # -------------------------------------------------------------------------------------------------- all attempts
@@ -243,6 +251,10 @@ class Dispatcher:
             if not work.has_ended and not job.is_replayed:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
+        elif isinstance(work, Relay):
+            # It takes no slot, or relays could take all of them from the steps that they wait for.
+            self._relays.add(job)
+            self._begin_task(job)
         else:
             assert isinstance(work, FunctionCall)
             slots = self._services.slots[work.slot]
@@ -259,7 +271,7 @@ class Dispatcher:
         if job.limit is not None and job.spent >= job.limit:
             self._give_up(job)
             return
-        self._tail.ended(job.step.key, again=True)
+        self._channels.ended(job.step.key, again=True)
         if job.limit is not None or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
             self._saver.add_attempts(job.record(running=False))
         if job.limit is not None or job.failed >= _SHOWN_FAILURES:
@@ -286,7 +298,7 @@ class Dispatcher:
             self._finish(job, refusal=_ABANDONED)
         else:
             # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
-            self._tail.ended(job.step.key, again=False)
+            self._channels.ended(job.step.key, again=False)
             self.children.pop(job.step, None)
             job.task.cancel()
 
@@ -297,16 +309,17 @@ class Dispatcher:
             job.timer.cancel()
         self._release(job)
         del self._jobs[step]
+        self._relays.discard(job)
         self._notable.pop(job, None)
         self.children.pop(step, None)
-        self._tail.ended(step.key, again=False)
+        self._channels.ended(step.key, again=False)
         now_us = self._services.clock.wall_us()
         self.outcomes.append(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
 
     def _hold(self, job: _Job, why: str, error: BaseException) -> None:
         job.error = error_text(error)
         self._notable = {job: None}
-        self._tail.ended(job.step.key, again=True)
+        self._channels.ended(job.step.key, again=True)
         self.why_held = self.why_held or why
 
     def _key_of(self, step: Step[Any]) -> str:
@@ -383,6 +396,9 @@ class Dispatcher:
         try:
             if isinstance(work, FunctionCall):
                 job.reply = (await self._run_function(job, work),)
+            elif isinstance(work, Relay):
+                await self._relay(job, work)
+                job.reply = (None,)
             else:
                 assert isinstance(work, ChildWait)
                 job.reply = (await self._follow(job, work),)
@@ -397,6 +413,7 @@ class Dispatcher:
         ambient.set(job.step.trace)
         under_key.set(partial(self._key_of, job.step))
         publisher.set(partial(self._publish, job, job.failed))
+        current_attempt.set(Attempt(job.attempt, partial(self._channels.take_back, job.step.key)))
         step_dependencies.set(self._services.dependencies)
         step_threads.set(self._services.threads)
         function = self._services.begin_function(job.step.name, work)
@@ -411,9 +428,19 @@ class Dispatcher:
                 raise
             raise TimeoutError(f"the attempt took longer than timeout_s={work.timeout_s:g}") from None
 
-    def _publish(self, job: _Job, failed: int, part: bytes) -> None:
+    def _publish(self, job: _Job, failed: int, part: bytes, channel: str) -> None:
         if not job.is_stopped and job.failed == failed:
-            self._tail.publish(job.step.key, part)
+            self._channels.tail(channel).publish(job.step.key, part)
+
+    async def _relay(self, job: _Job, work: Relay) -> None:
+        try:
+            tail, source = self._channels.tail(work.into), job.step.key
+            async for first, parts in self._services.ends.pages(work.pid, 0, work.channel):
+                tail.take_back(source, first)
+                for part in parts:
+                    tail.publish(source, part)
+        except TooManyParts as error:
+            raise StepFailed(f"the parts of {work.pid} cannot be relayed: {error}") from error
 
     async def _follow(self, job: _Job, work: ChildWait) -> tuple[bytes, bytes]:
         ends = self._services.ends

@@ -27,7 +27,7 @@ from actorkit.workflow.dispatching import Dispatcher
 from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, Replaced, Unfit
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, TOO_LONG, Activity, CancelledBefore, Late, Situation
 from actorkit.workflow.outcomes import CANCELLED, StepOutcome, checked_refusal
-from actorkit.workflow.parts import Tail
+from actorkit.workflow.parts import Channels
 from actorkit.workflow.reading import HistoryReader, replay
 from actorkit.workflow.records import Began, Phase
 from actorkit.workflow.run import Run
@@ -55,22 +55,27 @@ class Drive:
     """One run in memory."""
 
     def __init__(
-        self, services: DriveServices, pid: PersistenceId, shard: Shard, workflow: Workflow[Any, Any], tail: Tail
+        self,
+        services: DriveServices,
+        pid: PersistenceId,
+        shard: Shard,
+        workflow: Workflow[Any, Any],
+        channels: Channels,
     ) -> None:
         self._services = services
         self._pid = pid
         self._stream = str(pid)
         self._workflow = workflow
         self.shard = shard
-        self.tail = tail
+        self.channels = channels
         """The parts that it has published and not stored."""
         self.is_wanted = False
         """True if the newest note that was stored during this drive says that the run is running."""
         self.is_live = False
         """True from the end of the replay until the last save of this drive is sent."""
         driver = shard.number, shard.tenure
-        self._saver = Saver(services.region, pid, driver, tail)
-        self._steps = Dispatcher(services, self._stream, driver, self._saver, tail)
+        self._saver = Saver(services.region, pid, driver, channels)
+        self._steps = Dispatcher(services, self._stream, driver, self._saver, channels)
         self._steps.changed = self._go_on
         self._signals = Signals()
         self._execution: Execution | None = None
@@ -119,7 +124,7 @@ class Drive:
         self._saver.close()
         if self._execution is not None:
             self._execution.close()
-        self.tail.changed()
+        self.channels.changed(None)
         self._services.left(self._stream)
 
     def start_over(self, hears_after: int = _NEVER) -> None:
@@ -198,13 +203,9 @@ class Drive:
             raise Unfit(f"its arguments do not fit the code: {error}") from error
         if not is_trial:
             self._execution = execution
-            execution.on_said = partial(self._say, execution)
+            execution.on_said = self.channels.say
         execution.run(body, cancelled=cancelled)
         return execution
-
-    def _say(self, execution: Execution, part: bytes) -> None:
-        if execution.said > self._saver.said:
-            self.tail.say(part)
 
     def _situation(self) -> asyncio.Future[Situation]:
         region = self._services.region
@@ -273,7 +274,7 @@ class Drive:
                 steps.begin(execution.told)
             if not steps.outcomes:
                 break
-        self._services.set_idle(self._stream, bool(steps.children) and not steps.is_busy)
+        self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
         elif steps.is_busy or self._signals.is_asking:

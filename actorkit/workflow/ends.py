@@ -85,6 +85,7 @@ class Ends(Follower):
         self._region = region
         self._remoting = remoting
         self.listen = listening.listen
+        self.pages = listening.pages
         self._journal = listening.journal
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[_Waiter, None]] = {}

@@ -36,7 +36,8 @@ from actorkit.workflow.compensations import Compensation, Compensations
 from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 from actorkit.workflow.records import RULES
-from actorkit.workflow.work import ChildWait, FunctionCall, Step, Wait, Work
+from actorkit.workflow.rejections import as_rejection
+from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait, Work
 
 __all__ = [
     "BodyRefused",
@@ -54,6 +55,7 @@ __all__ = [
 T = TypeVar("T")
 
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
+_NONE: Final = Encoding(None, "the end of a relay")
 _STARTS: Final = (HANDLERS["start"], HANDLERS["replace"])
 
 
@@ -151,10 +153,8 @@ class Execution(Follower):
         self.compensations = Compensations()
         self.defect: BaseException | None = None
         """The newest error that would hold the run if nothing caught it."""
-        self.said = 0
-        """The number of parts that the body has published."""
-        self.on_said: Callable[[bytes], None] = _nothing
-        """Called with each."""
+        self.on_said: Callable[[bytes, str], None] = _nothing
+        """Called with each part that the function publishes, and its channel."""
         self.is_closed = False
         self.handle: object = None
         """The ``Run`` that the function was given."""
@@ -354,10 +354,9 @@ class Execution(Follower):
         if defect is not None:
             self.defect, self._defect_at = defect, self.told
 
-    def say(self, part: bytes) -> None:
-        """Publishes a part for the body."""
-        self.said += 1
-        self.on_said(part)
+    async def relay(self, pid: PersistenceId, channel: str, into: str) -> None:
+        """Publishes the parts of another run until that run has ended."""
+        await self.begin_step(f"{pid} relayed", f"{channel}\n{into}".encode(), Relay(pid, channel, into), _NONE).future
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
         """Waits for the end of another run."""
@@ -455,7 +454,7 @@ class Execution(Follower):
         await loop.finish_cleanups()
 
 
-def _nothing(_: bytes) -> None:
+def _nothing(*_: object) -> None:
     pass
 
 
@@ -467,7 +466,7 @@ def current_execution() -> Execution | None:
 
 def _refusal_of(error: BaseException) -> Rejected | None:
     """The refusal that an error of the body stands for; ``None``: it is no refusal."""
-    errors = list(leaves(error))
+    errors = [as_rejection(each) for each in leaves(error)]
     for each in errors:
         if not isinstance(each, Rejected | TimeoutError | CancelledError):
             return None
@@ -478,7 +477,7 @@ def _refusal_of(error: BaseException) -> Rejected | None:
 
 
 def _is_defect(error: BaseException) -> bool:
-    return isinstance(error, Exception) and not isinstance(error, Rejected | TimeoutError)
+    return isinstance(error, Exception) and not isinstance(as_rejection(error), Rejected | TimeoutError)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

@@ -24,6 +24,7 @@ from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import refusal_as_stored
+from actorkit.workflow.parts import ChannelParts
 from actorkit.workflow.records import (
     PIECE_BYTES,
     RULES,
@@ -133,10 +134,8 @@ class Advance(msgspec.Struct, frozen=True):
     """The signals that it waits for, each with what it has to be about."""
     attempts: tuple[Attempts, ...] = ()
     compensations: tuple[tuple[str, str], ...] = ()
-    parts: tuple[bytes, ...] = ()
+    channels: tuple[ChannelParts, ...] = ()
     """The parts that it has published."""
-    said: int = 0
-    """The number of these parts that the function itself has published."""
     wake_us: int = 0
     """The time at which a run that leaves memory is woken; 0: at none."""
     children: tuple[str, ...] = ()
@@ -166,6 +165,8 @@ class Situation(msgspec.Struct, frozen=True):
     rules: int = 1
     extended_at: int = 0
     rewinds: tuple[int, ...] = ()
+    channels: dict[str, tuple[int, int]] = {}
+    """``published`` and ``said`` of each named channel."""
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -392,6 +393,7 @@ class RunHistory(
             state.rules,
             state.extended_at,
             state.rewinds,
+            dict(state.channels),
         )
 
     @command
@@ -445,9 +447,14 @@ class RunHistory(
             self.emit(Told(0, b"", RULES, to.attempts[piece], to.compensations[piece]))
         for number in to.heard:
             self.emit(Heard(number))
-        if to.parts:
-            for n, parts in enumerate(_in_pieces(to.parts)):
-                self.emit(PartsPublished(state.published, parts, 0 if n else to.said))
+        for each in to.channels:
+            for n, parts in enumerate(_in_pieces(each.parts)):
+                said = 0 if n else each.said
+                if each.channel:
+                    first, _ = state.channels.get(each.channel, (0, 0))
+                    self.emit(PartsPublished(first, (), 0, each.channel, parts, said))
+                else:
+                    self.emit(PartsPublished(state.published, parts, said))
 
     def _end(self, to: Advance) -> bool:
         """Ends the run. True: its replacement has begun."""
@@ -532,10 +539,12 @@ def _has_cancel(signals: list[PendingSignal]) -> bool:
 def _in_pieces(parts: tuple[bytes, ...]) -> Iterator[tuple[bytes, ...]]:
     """Parts as they fit into events."""
     piece: list[bytes] = []
+    size = 0
     for part in parts:
-        if piece and sum(map(len, piece)) + len(part) > PIECE_BYTES:
+        if piece and size + len(part) > PIECE_BYTES:
             yield tuple(piece)
-            piece = []
+            piece, size = [], 0
         piece.append(part)
+        size += len(part) + 2  # with the part's header
     if piece:
         yield tuple(piece)

@@ -7,7 +7,7 @@ while: so nothing has to be remembered of those who have gone.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -22,7 +22,7 @@ from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.history import HANDLERS, RunHistory, Situation
-from actorkit.workflow.parts import Part, Tail, decode_part
+from actorkit.workflow.parts import Cursor, Part, Tail, decode_part
 from actorkit.workflow.records import PartsPublished
 
 __all__ = ["Listening"]
@@ -33,6 +33,7 @@ _WAIT_S: Final = 10.0
 """The longest wait for new parts before the listener asks again."""
 _AGAIN_S: Final = 0.1
 _PAGE_EVENTS: Final = 1_000
+_FIRST_SPAN_EVENTS: Final = 64
 
 _codec: Final = entity_type_of(RunHistory).codec
 
@@ -44,6 +45,9 @@ class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     stream: str
     offset: int
     life: str
+    channel: str = ""
+    confirmed: int = -1
+    """The offset from which the listener's parts may have been replaced in another life; -1: unknown."""
 
 
 class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
@@ -54,13 +58,16 @@ class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run
     parts: tuple[bytes, ...]
     life: str
     ended: bool = False
+    channel: str = ""
+    stored: int = -1
+    """The number of stored parts, which are final; -1: unknown."""
 
 
 class ActiveRuns(Protocol):
     """The runs that are under way here."""
 
-    def tail(self, stream: str) -> Tail | None:
-        """The parts that a run has published and not stored; ``None``: it is not under way here."""
+    def tail(self, stream: str, channel: str) -> Tail | None:
+        """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
         ...
 
 
@@ -75,33 +82,35 @@ class Listening:
         self.source: ActiveRuns
         self._number = 0
         self._asked: dict[int, asyncio.Future[PartsTold]] = {}
-        self._listeners: dict[str, dict[asyncio.Future[None], None]] = {}
-        """The answers that wait for new parts, by stream."""
+        self._listeners: dict[str, dict[asyncio.Future[None], str]] = {}
+        """The answers that wait for new parts, each with its channel, by stream."""
         remoting.register(PartsAsked, self._is_asked)
         remoting.register(PartsTold, self._is_told)
 
-    async def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
-        """Yields what the run has said from that offset on, and what it says, until it has ended.
+    async def listen(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[Part]:
+        """Yields the parts of a channel from that offset on until the run has ended. Waits for the run to start."""
+        async for first, parts in self.pages(pid, offset, channel):
+            for number, part in enumerate(parts, first):
+                yield Part(number, decode_part(part))
 
-        A run that has not started is waited for.
-        """
-        life = ""
+    async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
+        """Yields an offset with the encoded parts that replace everything from there on, until the run has ended."""
+        cursor, life = Cursor(offset), ""
         while True:
-            told = await self._ask(str(pid), offset, life)
-            if told is None:
+            self._number += 1
+            told = await self._ask(PartsAsked(self._number, str(pid), cursor.offset, life, channel, cursor.confirmed))
+            # A node of the previous release knows no channels, and answers for the unnamed one.
+            if told is None or told.channel != channel:
                 await asyncio.sleep(_AGAIN_S)
                 continue
             life = told.life
-            for offset, part in enumerate(told.parts, told.first):
-                yield Part(offset, decode_part(part))
-            offset = told.first + len(told.parts)
+            stored = told.first + len(told.parts) if told.stored < 0 else told.stored
+            yield cursor.advance(told.first, told.parts, stored)
             if told.ended:
                 return
 
-    async def _ask(self, stream: str, offset: int, life: str) -> PartsTold | None:
-        shard = self._region.shard_of(stream)
-        number = self._number = self._number + 1
-        asked = PartsAsked(number, stream, offset, life)
+    async def _ask(self, asked: PartsAsked) -> PartsTold | None:
+        shard, number = self._region.shard_of(asked.stream), asked.number
         if shard.direct:
             return await self._answer(asked)
         owner = self._region.routing.owner(shard)
@@ -133,10 +142,10 @@ class Listening:
         if told is not None:
             self._remoting.send(address, told)
 
-    def changed(self, stream: str) -> None:
-        """Wakes the listeners of a run that has published, has ended, or is not under way here any more."""
-        for future in self._listeners.pop(stream, ()):
-            if not future.done():
+    def changed(self, stream: str, channel: str | None = None) -> None:
+        """Wakes the listeners of a channel that has changed, or of all channels of a run."""
+        for future, listens_to in self._listeners.get(stream, {}).items():
+            if channel in (None, listens_to) and not future.done():
                 future.set_result(None)
 
     async def _answer(self, asked: PartsAsked) -> PartsTold | None:
@@ -145,7 +154,7 @@ class Listening:
         while True:
             something_new = self._loop.create_future()
             listeners = self._listeners.setdefault(asked.stream, {})
-            listeners[something_new] = None
+            listeners[something_new] = asked.channel
             try:
                 told = await self._look(asked)
                 if told.parts or told.ended or told.first < asked.offset or self._loop.time() >= until_s:
@@ -161,33 +170,59 @@ class Listening:
                     del self._listeners[asked.stream]
 
     async def _look(self, asked: PartsAsked) -> PartsTold:
-        stream = asked.stream
+        stream, channel = asked.stream, asked.channel
         call: Call[Situation] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
         situation = await call
-        tail = self.source.tail(stream)
-        stored = situation.published if tail is None else tail.first
+        published = situation.channels.get(channel, (0, 0))[0] if channel else situation.published
+        tail = self.source.tail(stream, channel)
+        stored = published if tail is None else tail.first
         life = "" if tail is None else tail.life
-        # What was not stored is not what it was, if it was said by another drive.
-        offset = min(asked.offset, stored) if asked.life != life else asked.offset
-        parts = await self._stored(stream, situation, offset) if offset < stored else []
-        if offset + len(parts) >= stored and tail is not None and tail.first == stored:
-            parts += tail.parts[offset + len(parts) - stored :]
-        ended = bool(situation.began_at) and situation.is_over and offset + len(parts) >= situation.published
-        return PartsTold(asked.number, offset, tuple(parts), life, ended)
+        offset = asked.offset
+        if asked.life != life or tail is None:
+            # Parts that were not stored may have been replaced by another attempt or another drive.
+            offset = min(offset, stored, offset if asked.confirmed < 0 else asked.confirmed)
+        parts = await self._stored(stream, channel, offset, situation.version) if offset < stored else []
+        if offset + len(parts) >= stored and tail is not None and (tail.first, tail.life) == (stored, life):
+            parts += _page(tail.parts, offset + len(parts) - stored)
+        ended = bool(situation.began_at) and situation.is_over and offset + len(parts) >= published
+        return PartsTold(asked.number, offset, tuple(parts), life, ended, channel, published)
 
-    async def _stored(self, stream: str, situation: Situation, offset: int) -> list[bytes]:
-        """A page of what is stored from that offset on."""
+    async def _stored(self, stream: str, channel: str, offset: int, version: int) -> list[bytes]:
+        """A page of the stored parts from that offset on. The search starts at the newest events."""
+        span = _FIRST_SPAN_EVENTS
+        while True:
+            after = max(version - span, 0)
+            found = await self._read(stream, channel, offset, after)
+            if found or not after:
+                return found
+            span *= 8
+
+    async def _read(self, stream: str, channel: str, offset: int, after: int) -> list[bytes]:
+        """The same from the events after a sequence number. Empty if the part at ``offset`` is not among them."""
         found: list[bytes] = []
-        after, size = 0, 0
-        while size < _PAGE_MAX_BYTES:
-            page = await self.journal.read_events(stream, after=after, limit=_PAGE_EVENTS)
-            if not page.sequences:
-                break
+        size, is_whole = 0, not after
+        while (page := await self.journal.read_events(stream, after=after, limit=_PAGE_EVENTS)).sequences:
             after = page.sequences[-1]
             for kind, payload in zip(page.kinds, page.payloads, strict=True):
-                if kind[0] == PartsPublished.event_name:
-                    event: PartsPublished = _codec.decode(*kind, payload)
-                    new = event.parts[max(offset + len(found) - event.first, 0) :]
+                if kind[0] != PartsPublished.event_name:
+                    continue
+                event: PartsPublished = _codec.decode(*kind, payload)
+                if event.channel == channel:
+                    skip = offset + len(found) - event.first
+                    if skip < 0 and not is_whole:
+                        return found
+                    new = (event.channel_parts if channel else event.parts)[max(skip, 0) :]
                     found += new
                     size += sum(map(len, new))
+                    if size >= _PAGE_MAX_BYTES:
+                        return found
         return found
+
+
+def _page(parts: list[bytes], start: int) -> list[bytes]:
+    """The parts from that index on that fit into one answer."""
+    end, size = start, 0
+    while end < len(parts) and size < _PAGE_MAX_BYTES:
+        size += len(parts[end])
+        end += 1
+    return parts[start:end]

@@ -198,6 +198,10 @@ class PartsPublished(Event, name="Published"):
     parts: tuple[bytes, ...]
     said: int
     """The number of parts from the body itself, which publishes them again when it is replayed."""
+    channel: str = added(default="")
+    """If set, ``parts`` and ``said`` are empty and the next two fields replace them, so older nodes skip the parts."""
+    channel_parts: tuple[bytes, ...] = added(default=())
+    channel_said: int = added(default=0)
 
 
 class RunHeld(Event, name="Held"):
@@ -254,6 +258,8 @@ class RunState(State):
     not_undone: int = 0
     published: int = 0
     said: int = 0
+    channels: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
+    """``published`` and ``said`` of each named channel."""
     next: Beginning | None = None
     """The next beginning, for when the run has ended."""
     next_cause: bytes = b""
@@ -266,6 +272,7 @@ class RunState(State):
         self._run()
         self.began_at, self.rules, self.told, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.said = False, (), 0
+        self.channels = {channel: (published, 0) for channel, (published, _) in self.channels.items()}
         self.digest, self.next, self.seed = event.digest, None, event.seed
         self.observers = {observer: seed for observer, seed in self.observers.items() if not seed}
         self.signals, self.next_signals = self.signals + self.next_signals, []
@@ -338,6 +345,9 @@ class RunState(State):
     def publish(self, event: PartsPublished) -> None:
         self.published += len(event.parts)
         self.said += event.said
+        if event.channel:
+            published, said = self.channels.get(event.channel, (0, 0))
+            self.channels[event.channel] = published + len(event.channel_parts), said + event.channel_said
 
     @applies(RunHeld)
     def hold(self, event: RunHeld) -> None:

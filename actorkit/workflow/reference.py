@@ -10,9 +10,9 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import Method
 from actorkit.persistence.encoding import Encoding, check_size
-from actorkit.workflow.execution import Follower
+from actorkit.workflow.execution import Execution, Follower
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
-from actorkit.workflow.parts import Part
+from actorkit.workflow.parts import Part, checked_channel
 from actorkit.workflow.run import digest_of
 from actorkit.workflow.texts import storable
 
@@ -26,7 +26,7 @@ R = TypeVar("R")
 class Listener(Protocol):
     """A context in which runs can be listened to."""
 
-    def listen(self, pid: PersistenceId, offset: int) -> AsyncIterator[Part]:
+    def listen(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[Part]:
         """Yields what the run has said from that offset on, and what it says, until it has ended."""
         ...
 
@@ -159,24 +159,33 @@ class RunReference(Generic[P, R]):
         """
         return SignalCommand(self._method("signal"), _signal_arguments)
 
-    def parts(self, *, after: int = -1) -> AsyncIterator[Part]:
-        """Streams the output that the run publishes, until the run has finished. Waits for a run that has not started.
+    def parts(self, *, after: int = -1, channel: str = "") -> AsyncIterator[Part]:
+        """Yields the parts of one channel after that offset, and then new ones, until the run has ended.
 
-        A part replaces all earlier parts from its offset on. This happens when an interrupted step runs again and
-        publishes different output.
+        Waits for a run that has not started. Each channel has its own offsets, from 0.
 
-        Args:
-            after: Yield only parts after this offset. To resume after a lost connection, pass the last offset received.
-
-        Returns:
-            An async iterator of the stored parts, followed by the new ones.
-
-        Raises:
-            TypeError: Called inside an entity or a workflow.
+        A part replaces all earlier ones from its offset on, because an interrupted step publishes everything again.
+        After a lost connection, continue with the last offset that arrived. Raises ``ValueError`` for an invalid
+        channel name, and ``TypeError`` in an entity or a workflow.
         """
         if not isinstance(self._target, Listener):
-            raise TypeError(f"{self!r} is listened to outside of entities and workflows")
-        return self._target.listen(self._pid, after + 1)
+            raise TypeError(f"The parts of {self!r} cannot be read in an entity or a workflow. A workflow can relay()")
+        return self._target.listen(self._pid, max(after + 1, 0), checked_channel(channel))
+
+    async def relay(self, *, channel: str = "", into: str = "") -> None:
+        """Publishes the parts of this run's ``channel`` in the calling workflow's channel ``into``, as they arrive.
+
+        ::
+
+            child = run.get(research, f"{run.id}-research")
+            notes, _ = await asyncio.gather(child(topic), child.relay(into="research"))
+
+        The relay is one step, which returns when this run has ended in any way. The calling run stays in memory
+        meanwhile. Raises ``StepFailed`` beyond 16 MiB, and ``TypeError`` outside of a workflow function.
+        """
+        if not isinstance(self._target, Execution):
+            raise TypeError(f"Only a workflow can relay {self!r}: get the reference from run.get(), or read parts()")
+        await self._target.relay(self._pid, checked_channel(channel), checked_channel(into))
 
     @property
     def cancel(self) -> RunCommand[[]]:

@@ -19,7 +19,7 @@ from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.meaning import canonical
 from actorkit.workflow.closures import closure_call, result_encoding
 from actorkit.workflow.execution import Again, Execution, current_execution
-from actorkit.workflow.parts import encode_part
+from actorkit.workflow.parts import checked_channel, encode_part
 from actorkit.workflow.work import Wait
 
 __all__ = ["Run", "current_run", "digest_of", "in_workflow"]
@@ -146,12 +146,13 @@ class Run:
         reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
         return cast("T", await self._execution.begin_step(name, wait.about, wait, reply).future)
 
-    def publish(self, part: object) -> None:
-        """Says something before the run has ended, for whoever listens by ``parts()``. A step says it by ``publish``.
+    def publish(self, part: object, *, channel: str = "") -> None:
+        """Streams a part to those who read ``parts(channel=...)``. In a step, use the function ``publish``.
 
-        Numbers, text, bytes, dates, and lists or maps of these, of up to 64 KiB. Raises ``TypeError`` for others.
+        A part is a number, text, bytes or a date, or a list or dict of these, of up to 64 KiB. Raises ``TypeError`` for
+        other values, and ``ValueError`` for an invalid channel name.
         """
-        self._execution.say(encode_part(part))
+        self._execution.on_said(encode_part(part), checked_channel(channel))
 
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Ends here and begins anew, as the same run with a new history: ``run.again(watch, since=run.now)``.

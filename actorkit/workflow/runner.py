@@ -27,7 +27,7 @@ from actorkit.workflow.drive import AGAIN_S, Drive
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.history import HANDLERS, RunHistory
 from actorkit.workflow.listening import Listening
-from actorkit.workflow.parts import Tail
+from actorkit.workflow.parts import Channels, Tail
 from actorkit.workflow.records import Began, Ended, Phase, Rewound, Signalled, Superseded
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
@@ -226,8 +226,8 @@ class Runner:
             _log.error("workflow.unknown", run=stream, why=str(error))
             return
         self.begun += 1
-        tail = Tail(0, f"{shard.tenure}.{self.begun}", partial(self.listening.changed, stream))
-        drive = self._drives[stream] = Drive(self.services, pid, shard, workflow, tail)
+        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self.listening.changed, stream))
+        drive = self._drives[stream] = Drive(self.services, pid, shard, workflow, channels)
         if not self._looks_around:
             self._looks_around = True
             self.loop.call_later(_LOOK_AROUND_S, self._look_around)
@@ -237,10 +237,10 @@ class Runner:
         """Goes on with a run from its journal, in a moment."""
         self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
 
-    def tail(self, stream: str) -> Tail | None:
-        """The parts that a run has published and not stored; ``None``: it is not under way here."""
+    def tail(self, stream: str, channel: str) -> Tail | None:
+        """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
         drive = self._drives.get(stream)
-        return None if drive is None else drive.tail
+        return None if drive is None else drive.channels.tails.get(channel)
 
     def left(self, stream: str) -> None:
         """Frees the place of a run that is not under way here any more."""

@@ -15,7 +15,7 @@ from actorkit.sharding.region import Region
 from actorkit.workflow.execution import Execution
 from actorkit.workflow.history import HANDLERS, Activity, Advance, Situation
 from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
-from actorkit.workflow.parts import Tail
+from actorkit.workflow.parts import Channels
 from actorkit.workflow.records import Attempts, Phase, chained
 
 __all__ = ["UNSAVED_MAX", "Saver"]
@@ -33,18 +33,16 @@ _MANY_OUTCOMES: Final = 10_000
 class Saver:
     """What one run has not stored yet, and how much of it the history has confirmed."""
 
-    def __init__(self, region: Region, pid: PersistenceId, driver: tuple[int, int], tail: Tail) -> None:
+    def __init__(self, region: Region, pid: PersistenceId, driver: tuple[int, int], channels: Channels) -> None:
         self._region = region
         self._pid = pid
         self._driver = driver
-        self._tail = tail
+        self._channels = channels
         self.began_at = 0
         self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that are stored."""
         self.commit_is_stored = False
-        self.said = 0
-        """The number of parts that the function has published and the history knows."""
         self.in_flight = 0
         self.is_wanted = False
         """True if something waits for the next save, or should be visible soon."""
@@ -67,7 +65,7 @@ class Saver:
         self.began_at, self._chain, self._waits = situation.began_at, situation.chain, situation.waits
         self._sent = self.stored = situation.told
         self._commit_is_sent = self.commit_is_stored = situation.committed
-        self._tail.first, self.said = situation.published, situation.said
+        self._channels.stored = {"": (situation.published, situation.said), **situation.channels}
 
     def compare_compensations(self, execution: Execution, stored: dict[str, str]) -> None:
         """Has the next save correct the stored compensations, after a replay."""
@@ -102,7 +100,7 @@ class Saver:
                 return True
             self._waits_changes = execution.waits_changes
         is_commit = execution.committed and not self._commit_is_sent
-        return bool(self._outcomes or self.is_wanted or is_commit or self._tail.storable)
+        return bool(self._outcomes or self.is_wanted or is_commit or self._channels.storable)
 
     def save(
         self,
@@ -143,8 +141,7 @@ class Saver:
         self._region.begin(call).add_done_callback(confirmed)
 
     def _progress_of(self, execution: Execution, *, is_end: bool) -> dict[str, Any]:
-        progress: dict[str, Any] = {"parts": tuple(self._tail.store()), "said": max(execution.said - self.said, 0)}
-        self.said = max(self.said, execution.said)
+        progress: dict[str, Any] = {"channels": self._channels.store()} if self._channels.tails else {}
         if execution.committed and not self._commit_is_sent:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:
@@ -174,6 +171,9 @@ class Saver:
             self.stored, self.commit_is_stored = count, committed
             for then in after_stored:
                 then()
+            if self._channels.tails:
+                # A listener that was behind finds these parts in the journal now.
+                self._channels.changed(None)
         saved(answer)
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.dependencies import injected_parameters
 from actorkit.workflow.execution import current_execution
-from actorkit.workflow.parts import encode_part
+from actorkit.workflow.parts import checked_channel, encode_part
 from actorkit.workflow.scope import publisher, under_key
 from actorkit.workflow.threads import in_thread
 from actorkit.workflow.work import FunctionCall, Slot
@@ -144,16 +144,18 @@ def step_key() -> str:
     return key()
 
 
-def publish(part: object) -> None:
-    """Says something in a function marked with ``@step``, before it has ended: a word, a line, how far it is.
+def publish(part: object, *, channel: str = "") -> None:
+    """Streams a part of a step's output, such as a word, a line or its progress.
 
-    Whoever listens by ``system.get(answer, "a-1").parts()`` hears it at once. Numbers, text, bytes, dates, and lists or
-    maps of these, of up to 64 KiB; one step of a run publishes at a time. Where no workflow has awaited the function,
-    nobody hears it.
+    Readers of ``system.get(answer, "a-1").parts(channel=...)`` get the part at once. It is a number, text, bytes or a
+    date, or a list or dict of these, of up to 64 KiB. Outside of a workflow's step the call does nothing.
+
+    Raises ``TypeError`` for other values, and ``ValueError`` for an invalid channel name. Raises ``RuntimeError`` while
+    another step of the run publishes in the same channel, and beyond 16 MiB per step and channel or 256 channels.
     """
     say = publisher.get(None)
     if say is not None:
-        say(encode_part(part))
+        say(encode_part(part), checked_channel(channel))
 
 
 def visible_names(function: Callable[..., Any]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 
-__all__ = ["ChildWait", "FunctionCall", "Slot", "Step", "Wait", "Work"]
+__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work"]
 
 T = TypeVar("T")
 
@@ -49,7 +49,15 @@ class ChildWait(msgspec.Struct, frozen=True):
     """True if the run has probably ended already."""
 
 
-Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | Wait
+class Relay(msgspec.Struct, frozen=True):
+    """A step that copies one channel of another run into a channel of this one, until that run has ended."""
+
+    pid: PersistenceId
+    channel: str
+    into: str
+
+
+Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | Relay | Wait
 
 
 class Step(Generic[T]):
