@@ -24,6 +24,8 @@ _INSTEAD: Final = {
 _OTHERWISE: Final = "put it into a function marked with @step, or give what it finds as an argument"
 _NO_USERS: Final = stdlib_module_names | {"actorkit"}
 _LIBRARIES: Final = ("site-packages", "dist-packages")
+_DURABLE_LIBRARIES: Final = ("pydantic_ai", "pydantic_graph")
+"""These are built to be replayed. They read the clock and make ids, but do not let that decide their steps."""
 
 
 @contextmanager
@@ -33,7 +35,7 @@ def bodies_watched() -> Generator[None]:
     found: dict[str, str] = {}
 
     def reached(what: str, reach: Reach, caller: FrameType) -> None:
-        if body_loop() is not None and (line := line_in_body(caller)):
+        if body_loop() is not None and (line := line_in_body(caller)) and not _is_in_durable_library(caller):
             found.setdefault(line, f"{what}: {_INSTEAD.get(reach, _OTHERWISE)}")
 
     with guarded(reached):
@@ -60,6 +62,14 @@ def line_where_it_waits(task: asyncio.Task[Any]) -> str:
         line = _line(frame) if _is_users(frame) else line
         coroutine = getattr(coroutine, "cr_await", None)
     return line
+
+
+def _is_in_durable_library(frame: FrameType | None) -> bool:
+    while frame is not None and not _is_users(frame):
+        if str(frame.f_globals.get("__name__", "")).partition(".")[0] in _DURABLE_LIBRARIES:
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _is_users(frame: FrameType) -> bool:

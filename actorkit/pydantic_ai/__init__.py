@@ -1,0 +1,19 @@
+"""Pydantic AI agents in workflows: each model request and tool call is a step. Needs ``actorkit[pydantic-ai]``.
+
+Start with ``durable``, the capability. ``steps`` runs and retries its operations, ``failures`` stores their errors,
+``streaming`` publishes the model's text, and ``waiting`` waits for answers from outside.
+"""
+
+from importlib.util import find_spec
+
+if find_spec("pydantic_ai") is None:
+    raise ModuleNotFoundError(
+        "actorkit.pydantic_ai needs Pydantic AI: pip install 'actorkit[pydantic-ai]'", name="pydantic_ai"
+    )
+
+from actorkit.pydantic_ai.durable import Durable, record_messages
+from actorkit.pydantic_ai.failures import AgentFailed
+from actorkit.pydantic_ai.streaming import publish_text
+from actorkit.pydantic_ai.waiting import Answer
+
+__all__ = ["AgentFailed", "Answer", "Durable", "publish_text", "record_messages"]
