@@ -169,8 +169,8 @@ class Entity:
 
     def _accepts_driver(self, call: Call[Any], shard: int, epoch: int) -> bool:
         """True unless the call is left over from a node that does not run its workflow any more."""
-        if call.key is None:
-            # It goes to the run's own history.
+        if call.key is None and shard == self.shard.number:
+            # It goes to the run's own history, or to a limit in the same shard.
             return epoch == self.shard.tenure
         if epoch < self.services.drivers.get(shard, 0) or not self.services.drives(call):
             return False
