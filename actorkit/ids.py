@@ -17,6 +17,7 @@ from actorkit.errors import InvalidId
 __all__ = [
     "ENTITY_ID_MAX_CHARS",
     "LINK_BYTES",
+    "LINK_MARK",
     "NO_TRACE",
     "ActorPath",
     "Epoch",
@@ -95,6 +96,8 @@ def shard_of(stream: str, shards: int) -> ShardId:
 
 
 LINK_BYTES: Final = 12
+LINK_MARK: Final = b"\xa1l\xc4\x0c"
+"""The bytes before the link in an encoded ``Origin``: the field's name and length."""
 
 
 class Origin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

@@ -19,6 +19,7 @@ from actorkit.cli.nodes import top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.runs import runs
 from actorkit.cli.schedules import schedules
+from actorkit.cli.trace import trace
 from actorkit.errors import ActorkitError
 
 __all__ = ["main"]
@@ -61,6 +62,7 @@ for command in (
     top,
     entities,
     history,
+    trace,
     messages,
     runs,
     schedules,

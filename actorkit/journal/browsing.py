@@ -12,7 +12,7 @@ from heapq import nlargest
 from typing import Final, NamedTuple, Protocol
 
 from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import Due, RunEntry, Store
+from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
 
 __all__ = ["Backlog", "Browser", "PagingBrowser", "PendingRow", "RunSearch", "StreamRow", "browser_of", "last_sequence"]
 
@@ -83,6 +83,17 @@ class Browser(Protocol):
         """A stream's reminders, then its outgoing messages, then the messages on their way to it."""
         ...
 
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        """A stream's reminders, then its outgoing messages. Unlike ``pending`` it reads no other rows."""
+        ...
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        """The records whose metadata ends with this ``Origin.link``, by time and position. Archived ones are left out.
+
+        Raises ``ConfigurationError`` if the journal lacks the index.
+        """
+        ...
+
     async def failing(self, *, limit: int) -> list[PendingRow]:
         """The first message of each channel whose last delivery has failed."""
         ...
@@ -150,6 +161,18 @@ class PagingBrowser:
         found = [due for due in await self._due() if due.stream == stream or (due.lane and due.name == stream)]
         found.sort(key=lambda due: (due.lane, due.stream != stream, due.stream, due.name))
         return [row for due in found for row in _rows(due)][:limit]
+
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        return [row for row in await self.pending(stream, limit=limit) if row.stream == stream]
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        found: list[Recorded] = []
+        for shard in range(self._store.shards):
+            after = 0
+            while page := await self._store.read_log(shard, after=after, limit=_PAGE):
+                found += [each for each in page if each.metadata.endswith(link) and each.time_us >= since_us]
+                after = page[-1].position
+        return sorted(found, key=lambda record: record.time_us)[:limit]
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         found = sorted((due for due in await self._due() if due.lane and due.tries), key=lambda due: due.at_us)

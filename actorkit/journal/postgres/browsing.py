@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
+from actorkit.errors import ConfigurationError
 from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
+from actorkit.journal.postgres.events import recorded
+from actorkit.journal.postgres.links import IS_INDEXED, READ_LINKED
 from actorkit.journal.postgres.runs import run_of
-from actorkit.journal.protocols import RunEntry
+from actorkit.journal.protocols import Recorded, RunEntry
 
 __all__ = ["PostgresBrowser"]
 
@@ -70,6 +73,7 @@ class PostgresBrowser:
 
     def __init__(self, read: Callable[..., Awaitable[list[Any]]]) -> None:
         self._read = read
+        self._has_links = False
 
     async def count_streams(self) -> dict[str, int]:
         return {type.decode(): count for type, count in await self._read(_COUNT_STREAMS)}
@@ -83,6 +87,19 @@ class PostgresBrowser:
     async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
         rows = [row for statement in _PENDING for row in await self._read(statement, stream.encode(), limit)]
         return list(map(_pending, rows[:limit]))
+
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        rows = [row for statement in _PENDING[:2] for row in await self._read(statement, stream.encode(), limit)]
+        return list(map(_pending, rows[:limit]))
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        self._has_links = self._has_links or any(row[0] for row in await self._read(IS_INDEXED))
+        if not self._has_links:
+            raise ConfigurationError(
+                "The journal has no lineage index yet. Run `actorkit journal upgrade` as the owner of the tables to "
+                "build it. Nodes can keep running."
+            )
+        return list(map(recorded, await self._read(READ_LINKED, link, since_us, limit)))
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         return list(map(_pending, await self._read(_FAILING, limit)))

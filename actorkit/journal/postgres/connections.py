@@ -89,6 +89,23 @@ class Connections:
             timer.cancel()
             session.raw.terminate()
 
+    async def maintain(self, work: Callable[[Connection], Awaitable[None]]) -> None:
+        """Does long work outside of a transaction, on a connection of its own. Raises as ``prepare`` does."""
+        session = await self._servers.connect()
+        timer = asyncio.get_running_loop().call_later(self._settings.long_timeout_s, session.raw.terminate)
+        try:
+            if not session.pooled:
+                # A concurrent index build waits for older transactions, and holds up nobody meanwhile.
+                await session.raw.execute("SET lock_timeout = 0")
+            await work(session.raw)
+        except MISTAKES as error:
+            raise ConfigurationError(f"{self.place} refuses the change: {error}") from error
+        except FAILURES as error:
+            raise JournalUnavailable(f"{self.place}: the change has failed: {described(error)}. Retry.") from error
+        finally:
+            timer.cancel()
+            session.raw.terminate()
+
     async def read(self, statement: str, *arguments: object) -> list[Any]:
         """The rows of a statement that changes nothing. Raises ``JournalUnavailable``."""
         # The connection may have been lost long ago.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit.journal.postgres.links import LINKS
+
 __all__ = ["REVISIONS", "STEPS"]
 
 _FIRST: Final = """
@@ -163,6 +165,7 @@ REVISIONS: Final = (
     _FEATURES,
     _REMOVAL,
     _ARCHIVE,
+    LINKS,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.

@@ -26,6 +26,7 @@ from actorkit.journal.postgres.advertising import LOOPBACK, local_host
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.browsing import PostgresBrowser
 from actorkit.journal.postgres.connections import Connection, Connections, Contradiction
+from actorkit.journal.postgres.links import build_index
 from actorkit.journal.postgres.pool import Pool
 from actorkit.journal.postgres.servers import Servers
 from actorkit.journal.postgres.setup import Setup
@@ -195,6 +196,7 @@ class PostgresJournal:
             await setup.upgrade()
 
         await self._connections(1).prepare(upgrade, may_last=True)
+        await self._connections(1).maintain(lambda connection: build_index(connection, self._schema))
 
     async def close(self) -> None:
         self._appender = None

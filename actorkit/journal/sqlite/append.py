@@ -33,6 +33,7 @@ from actorkit.journal.protocols import (
 )
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
 from actorkit.journal.settings import SqliteSettings
+from actorkit.journal.sqlite.links import index_newest
 from actorkit.journal.sqlite.outbox import Owed
 from actorkit.journal.sqlite.removal import store_origins
 from actorkit.journal.sqlite.runs import store_runs
@@ -160,6 +161,8 @@ class SqliteAppender:
             names = [value for stream in created for value in (stream.id, stream.name)]
             insert_many(db, "stream(id, name)", 2, names, or_roll_back=or_roll_back)
             insert_many(db, _RECORD, _RECORD_COLUMNS, rows, or_roll_back=or_roll_back)
+            if index_newest(db, rows[8::_RECORD_COLUMNS]):
+                self.pages += len(batch)
             db.execute(_STORE_HEADS, (json.dumps(changed),))
         if forms:
             db.executemany("INSERT OR IGNORE INTO form VALUES (?, ?, ?, ?, ?)", sorted(forms))

@@ -13,8 +13,9 @@ from typing import Any, Final, TypeVar
 
 from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
 from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import RunEntry
+from actorkit.journal.protocols import Recorded, RunEntry
 from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.links import READ_LINKED
 from actorkit.journal.sqlite.schema import connect_read_only
 
 __all__ = ["SqliteBrowser"]
@@ -85,6 +86,15 @@ class SqliteBrowser:
             return [row for statement in _PENDING for row in db.execute(statement, (stream, limit))]
 
         return list(map(_pending, (await self._read(read))[:limit]))
+
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        def read(db: sqlite3.Connection) -> list[Any]:
+            return [row for statement in _PENDING[:2] for row in db.execute(statement, (stream, limit))]
+
+        return list(map(_pending, (await self._read(read))[:limit]))
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        return list(starmap(Recorded, await self._rows(READ_LINKED, (link, since_us, limit))))
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         return list(map(_pending, await self._rows(_FAILING, (limit,))))

@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from actorkit.journal.features import FEATURES_OFFSET
+from actorkit.journal.sqlite.links import LINKS
 
 __all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
 
@@ -195,6 +196,7 @@ REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
     _ARCHIVE,
+    LINKS,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

@@ -8,6 +8,7 @@ from typing import Final
 
 from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.protocols import Row
+from actorkit.journal.sqlite.links import index_newest
 
 __all__ = ["READ", "add", "clear"]
 
@@ -83,6 +84,8 @@ def add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
                 "DELETE FROM stream WHERE id = ?1 AND NOT EXISTS (SELECT 1 FROM record WHERE stream = ?1)", ids
             )
     db.executemany(_ADD[table], rows)
+    if table == "record":
+        index_newest(db, [row[9] for row in rows])
 
 
 def clear(db: sqlite3.Connection) -> None:

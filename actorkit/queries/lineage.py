@@ -1,0 +1,267 @@
+"""Lineage: everything that one request or event caused, and the chain of commands that led to it.
+
+Each caused call names its parent event, which gives the chain. The stores index it under a key that is derived from the
+same event, which gives the tree. See ``actorkit.ids.Origin``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+from actorkit.ids import event_link, request_link
+from actorkit.journal.browsing import browser_of, last_sequence
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.persistence.records import decode_metadata
+from actorkit.queries.entities import workflow_names
+from actorkit.queries.lineage_nodes import TraceEvent, TraceNode, stored_node, unhandled_nodes
+from actorkit.workflow.records import Rewound, Signalled
+
+__all__ = ["DEPTH_MAX", "EVENTS_DEFAULT", "EVENTS_MAX", "Lineage", "TraceEvent", "TraceNode", "read_lineage"]
+
+EVENTS_DEFAULT: Final = 1_000
+EVENTS_MAX: Final = 100_000
+DEPTH_MAX: Final = 50
+"""The most levels of the tree, and the most commands in the chain."""
+_PAGE_EVENTS: Final = 100
+_PENDING_MAX: Final = 1_000
+"""The pending messages and reminders that are read for one entity."""
+_REJECTED_MAX: Final = 10_000
+_CLOCK_SKEW_US: Final = 1_000_000
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """The result of ``read_lineage``."""
+
+    id: str
+    causes: list[TraceNode]
+    """The commands that led to the event, oldest first, without children. Empty for a request."""
+    roots: list[TraceNode]
+    """The command that stored the event, or the commands of the request, each with everything that it caused."""
+    earlier_cause: str
+    """The id of the event before the chain, if the chain is too long or that event is not in the journal any more."""
+    truncated: bool
+    """True if a limit has cut off roots or children. ``TraceNode.truncated`` says where."""
+
+    def walk(self) -> Iterator[tuple[int, TraceNode]]:
+        """Yields each node of the tree with its depth, parents first."""
+        stack = [(0, root) for root in reversed(self.roots)]
+        while stack:
+            depth, node = stack.pop()
+            yield depth, node
+            stack += [(depth + 1, child) for child in reversed(node.children)]
+
+
+async def read_lineage(store: Store, id: str, *, limit: int = EVENTS_DEFAULT) -> Lineage | None:
+    """Reads the lineage of an event or a request.
+
+    Args:
+        store: An open journal.
+        id: An event (``Order/o-1/3``), an entity (its newest event), a run (its start), or the ``request`` of
+            ``actorkit.context``. They are tried in this order.
+        limit: The most events in the tree. Nearer ones come first.
+
+    Returns:
+        The lineage, or ``None`` if the journal has nothing with this id.
+
+    Raises:
+        ConfigurationError: A PostgreSQL journal lacks the index; ``actorkit journal upgrade`` builds it.
+        ValueError: ``limit`` is not between 1 and 100,000.
+    """
+    if not 1 <= limit <= EVENTS_MAX:
+        raise ValueError(f"The limit must be between 1 and {EVENTS_MAX:,}, not {limit}.")
+    try:
+        id.encode()
+    except UnicodeEncodeError:
+        return None
+    return await _Reader(store, await workflow_names(store), limit).read(id)
+
+
+class _Command(msgspec.Struct):
+    """A node of the tree, with the first record of its command."""
+
+    node: TraceNode
+    first: Recorded
+    wakes_run: bool
+
+
+class _Reader:
+    """Reads one lineage, breadth first."""
+
+    def __init__(self, store: Store, workflows: set[str], limit: int) -> None:
+        self._store = store
+        self._browser = browser_of(store)
+        self._workflows = workflows
+        self._left = limit
+        self._seen: set[tuple[int, int]] = set()
+        self._truncated = False
+
+    async def read(self, id: str) -> Lineage | None:
+        causes: list[TraceNode] = []
+        earlier = ""
+        if (record := await self._named(id)) is not None:
+            first = await self._first_of_command(record)
+            causes, earlier = await self._causes(first)
+            events = await self._events_from(first, self._left + 1)
+            roots = self._take(None, events, is_cut=False)
+        else:
+            found = await self._browser.linked(request_link(id), since_us=0, limit=self._left + 1)
+            roots = self._take(None, found, is_cut=False)
+        if not roots:
+            return None
+        await self._add_unhandled(await self._expand(roots))
+        return Lineage(id, causes, [root.node for root in roots], earlier, self._truncated)
+
+    # ------------------------------------------------------------------------------------------------------- upwards
+
+    async def _named(self, id: str) -> Recorded | None:
+        if "/" not in id:
+            return None
+        if (record := await self._event(id)) is not None:
+            return record
+        after = 0 if self._is_run(id) else await last_sequence(self._store, id) - 1
+        return next(iter(await self._store.read_stream(id, after=after, limit=1)), None)
+
+    async def _event(self, id: str) -> Recorded | None:
+        stream, _, version = id.rpartition("/")
+        if not (version.isascii() and version.isdigit() and len(version) <= 18):
+            return None
+        return await self._at(stream, int(version))
+
+    async def _at(self, stream: str, sequence: int) -> Recorded | None:
+        found = await self._store.read_stream(stream, after=sequence - 1, limit=1)
+        return found[0] if found and found[0].sequence == sequence else None
+
+    async def _first_of_command(self, record: Recorded) -> Recorded:
+        """All events of a command have the same metadata and follow each other, so a binary search finds the first."""
+        step = 1
+        grows = True
+        while step:
+            earlier = await self._at(record.stream, record.sequence - step)
+            if earlier is not None and earlier.metadata == record.metadata:
+                record = earlier
+            else:
+                grows = False
+            step = step * 2 if grows else step // 2
+        return record
+
+    async def _events_from(self, first: Recorded, limit: int) -> list[Recorded]:
+        events, size = [first], 4
+        while len(events) < limit:
+            size = min(size * 2, limit - len(events))
+            page = await self._store.read_stream(first.stream, after=events[-1].sequence, limit=size)
+            own = [record for record in page if record.metadata == first.metadata]
+            events += own
+            if len(own) < size:
+                break
+        return events
+
+    async def _causes(self, record: Recorded) -> tuple[list[TraceNode], str]:
+        causes: list[TraceNode] = []
+        while (origin := decode_metadata(record.metadata).origin) is not None and origin.parent:
+            parent = await self._event(origin.parent) if len(causes) < DEPTH_MAX else None
+            # After retention has removed a run, another run may have the same id and versions.
+            if parent is None or event_link(origin.parent, parent.time_us) != origin.link:
+                return causes[::-1], origin.parent
+            events = await self._events_from(parent, _PAGE_EVENTS)
+            causes.append(stored_node(events, is_run=self._is_run(parent.stream)))
+            record = parent
+        return causes[::-1], ""
+
+    # ----------------------------------------------------------------------------------------------------- downwards
+
+    async def _expand(self, roots: list[_Command]) -> list[_Command]:
+        """Adds the descendants of the roots. Returns the commands that may have caused something."""
+        queue, parents = deque((1, root) for root in roots), list[_Command]()
+        signals: deque[tuple[int, _Command]] = deque()
+        while queue or signals:
+            # A run's steps belong under its start. They go under a signal only if the start is not in the tree.
+            is_signal = not queue
+            depth, command = (queue or signals).popleft()
+            if not command.first.sequence:
+                continue
+            room = self._left if depth < DEPTH_MAX else 0
+            if is_signal:
+                found, is_cut = await self._after_signal(command.first, room)
+            else:
+                parents.append(command)
+                found, is_cut = await self._caused_by(command, room)
+                if command.wakes_run:
+                    signals.append((depth, command))
+            if depth < DEPTH_MAX:
+                queue += [(depth + 1, child) for child in self._take(command.node, found, is_cut=is_cut)]
+            elif found:
+                command.node.truncated = self._truncated = True
+        return parents
+
+    async def _caused_by(self, command: _Command, room: int) -> tuple[list[Recorded], bool]:
+        id = command.node.id
+        found = await self._browser.linked(event_link(id, command.first.time_us), since_us=0, limit=room + 1)
+        return [record for record in found if _parent_of(record) == id], len(found) > room
+
+    async def _after_signal(self, signal: Recorded, room: int) -> tuple[list[Recorded], bool]:
+        """Returns what a run has done since a signal. The run's next save names the key of all its steps."""
+        later = await self._store.read_stream(signal.stream, after=signal.sequence, limit=_PAGE_EVENTS)
+        saves = (each for each in map(decode_metadata, (record.metadata for record in later)) if each.origin)
+        origin = next((each.origin for each in saves if each.handler == "advance"), None)
+        if origin is None:
+            return [], False
+        stamp, limit = decode_metadata(signal.metadata).stamp, room + 1 + _PAGE_EVENTS
+        found = await self._browser.linked(origin.link, since_us=signal.time_us - _CLOCK_SKEW_US, limit=limit)
+        own = [record for record in found if _parent_of(record) == origin.parent]
+        return [record for record in own if decode_metadata(record.metadata).stamp > stamp], len(found) >= limit
+
+    def _take(self, parent: TraceNode | None, records: list[Recorded], *, is_cut: bool) -> list[_Command]:
+        """Groups new records into commands, as far as the limit allows, and adds them to the parent."""
+        records = [record for record in records if (record.shard, record.position) not in self._seen]
+        if is_cut or len(records) > self._left:
+            self._truncated = True
+            if parent is not None:
+                parent.truncated = True
+        records = records[: self._left]
+        self._left -= len(records)
+        self._seen.update((record.shard, record.position) for record in records)
+        commands: list[_Command] = []
+        for (stream, _), group in groupby(records, key=lambda record: (record.stream, record.metadata)):
+            events, is_run = list(group), self._is_run(stream)
+            node = stored_node(events, is_run=is_run)
+            wakes_run = is_run and any(each.type in (Signalled.event_name, Rewound.event_name) for each in events)
+            if parent is None or not (is_run and _is_bookkeeping(node)):
+                commands.append(_Command(node, events[0], wakes_run))
+        commands.sort(key=lambda command: decode_metadata(command.first.metadata).stamp)
+        if parent is not None:
+            parent.children += [command.node for command in commands]
+        return commands
+
+    async def _add_unhandled(self, commands: list[_Command]) -> None:
+        """Adds the messages and reminders that are pending or dead-lettered."""
+        nodes = {command.node.id: command.node for command in commands}
+        streams = [
+            stream for stream in dict.fromkeys(node.entity for node in nodes.values()) if not self._is_run(stream)
+        ]
+        pending = [row for stream in streams for row in await self._browser.outgoing(stream, limit=_PENDING_MAX)]
+        rejected = await self._store.read_refused(after=0, limit=_REJECTED_MAX)
+        for parent_id, child in unhandled_nodes(pending, rejected, nodes):
+            parent = nodes[parent_id]
+            if self._left:
+                self._left -= 1
+                parent.children.append(child)
+            else:
+                parent.truncated = self._truncated = True
+
+    def _is_run(self, stream: str) -> bool:
+        return stream.partition("/")[0] in self._workflows
+
+
+def _parent_of(record: Recorded) -> str:
+    origin = decode_metadata(record.metadata).origin
+    return "" if origin is None else origin.parent
+
+
+def _is_bookkeeping(node: TraceNode) -> bool:
+    """True for a command of a run that shows no progress."""
+    return node.command == "watch" or (node.command == "advance" and not node.events)

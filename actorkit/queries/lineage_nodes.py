@@ -1,0 +1,162 @@
+"""The nodes of a lineage: stored commands, and messages that have not been handled. No class is needed to read them."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Sequence
+from datetime import datetime
+from typing import Any, Final, Literal
+
+import msgspec
+
+from actorkit.journal.browsing import PendingRow
+from actorkit.journal.protocols import Recorded, RefusedCall
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
+from actorkit.queries.values import decoded, time_of
+from actorkit.workflow.history import RunHistory
+from actorkit.workflow.outcomes import decode_outcomes, stored_refusal
+from actorkit.workflow.records import Began, Ended, NotUndone, RunHeld, Signalled, Superseded, Told, Waits
+
+__all__ = ["TraceEvent", "TraceNode", "stored_node", "unhandled_nodes"]
+
+_FIELDS_MAX_BYTES: Final = 4_096
+_run_codec: Final = entity_type_of(RunHistory).codec
+
+Via = Literal["call", "message", "reminder", "step", "run"]
+
+
+class TraceEvent(msgspec.Struct, frozen=True):
+    """One event of a command."""
+
+    id: str
+    """``type/id/version``, as ``Cause.id`` has it."""
+    version: int
+    name: str
+    fields: Any
+    """The stored values, or the size of a large event. For a run, a summary."""
+
+
+class TraceNode(msgspec.Struct, kw_only=True):
+    """One command, with the commands that it caused."""
+
+    id: str = ""
+    """The id of its first event; empty if it has stored none."""
+    entity: str
+    """The entity or the run: ``type/id``."""
+    is_run: bool = False
+    command: str
+    via: Via
+    """How the command came about: a direct call, a message, a reminder, a step of a run, or a run's own progress."""
+    status: Literal["done", "rejected", "pending", "dead-lettered"] = "done"
+    reason: str = ""
+    """The rejection, if there is one."""
+    time: datetime
+    """The time of the command, or when a pending one is due."""
+    context: dict[str, str]
+    trace_parent: str
+    """The W3C ``traceparent`` that the command was called with, if any."""
+    events: list[TraceEvent] = []
+    children: list[TraceNode] = []
+    truncated: bool = False
+    """True if a limit has cut off children. The lineage of this node's ``id`` shows more."""
+
+
+def stored_node(records: Sequence[Recorded], *, is_run: bool) -> TraceNode:
+    """Describes the records of one command."""
+    first, outcome = records[0], records[-1].outcome
+    metadata = decode_metadata(first.metadata)
+    rejection = None if outcome is None else decode_outcome(outcome).rejection()
+    events = [
+        TraceEvent(f"{record.stream}/{record.sequence}", record.sequence, record.type, fields)
+        for record in records
+        if record.type and (fields := _of_run(record) if is_run else _fields(record.payload)) is not None
+    ]
+    return TraceNode(
+        id=f"{first.stream}/{first.sequence}" if first.sequence else "",
+        entity=first.stream,
+        is_run=is_run,
+        command=metadata.handler,
+        via=_via(metadata, is_run=is_run),
+        status="done" if rejection is None else "rejected",
+        reason="" if rejection is None else str(rejection),
+        time=time_of(first.time_us),
+        context=metadata.context,
+        trace_parent=metadata.trace_parent,
+        events=events,
+    )
+
+
+def unhandled_nodes(
+    pending: Iterable[PendingRow], rejected: Iterable[RefusedCall], parents: Container[str]
+) -> Iterator[tuple[str, TraceNode]]:
+    """Yields the calls that one of the ``parents`` has caused, each with its parent's id."""
+    for row in pending:
+        if found := _unhandled(row.call, "message" if row.is_message else "reminder", row.due_us, parents):
+            yield found
+    for each in rejected:
+        if found := _unhandled(each.call, "message", each.time_us, parents):
+            found[1].status, found[1].reason = "dead-lettered", str(decode_outcome(each.refusal).rejection())
+            yield found
+
+
+def _unhandled(data: bytes, via: Via, time_us: int, parents: Container[str]) -> tuple[str, TraceNode] | None:
+    try:
+        call: StoredCall = decode_stored_call(data)
+    except UNDECODABLE:
+        return None
+    if call.origin is None or call.origin.parent not in parents:
+        return None
+    return call.origin.parent, TraceNode(
+        entity=call.target,
+        command=call.handler,
+        via=via,
+        status="pending",
+        time=time_of(time_us),
+        context=call.origin.context,
+        trace_parent=call.trace_parent,
+    )
+
+
+def _via(metadata: Metadata, *, is_run: bool) -> Via:
+    if is_run and metadata.handler == "advance":
+        return "run"
+    if metadata.origin is None or not metadata.origin.parent:
+        return "call"
+    # The command id of a message is "sender:number", and that of a reminder is "entity:name:time".
+    sender = metadata.origin.parent.rpartition("/")[0]
+    if not metadata.command_id.startswith(f"{sender}:"):
+        return "step"
+    return "reminder" if ":" in metadata.command_id[len(sender) + 1 :] else "message"
+
+
+def _fields(payload: bytes) -> Any:
+    return decoded(payload) if len(payload) <= _FIELDS_MAX_BYTES else f"{len(payload):,} bytes"
+
+
+def _of_run(record: Recorded) -> dict[str, Any] | None:
+    """Summarizes an event of a run; ``None`` for bookkeeping."""
+    try:
+        match _run_codec.decode(record.type, record.version, record.payload):
+            case Began(arguments=arguments) | Superseded(arguments=arguments):
+                return {"arguments": _fields(arguments)}
+            case Told(count=count, outcomes=outcomes) if count:
+                steps = [outcome.key for outcome in decode_outcomes(outcomes) if outcome.number and outcome.name]
+                return {"steps": steps} if steps else None
+            case Signalled(name=name):
+                return {"signal": name or "cancel"}
+            case Waits(waiting_for=waiting_for) if waiting_for:
+                return {"for": list(waiting_for)}
+            case RunHeld(why=why):
+                return {"why": why}
+            case NotUndone(step=step, why=why):
+                return {"step": step, "why": why}
+            case Ended(refusal=refusal) if refusal:
+                return {"rejection": str(stored_refusal(refusal))}
+            case Ended(result=result):
+                return {"result": _fields(result) if result else None}
+            case _:
+                return None
+    except UNDECODABLE:
+        # The last piece of outcomes that span several events.
+        return {}
