@@ -124,6 +124,7 @@ class Execution(Follower):
 
     def __init__(self, name: str, now_us: int, *, rules: int = RULES, trace: Trace = NO_TRACE) -> None:
         """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
+        self.name = name
         self.rules = rules
         self.loop = BodyLoop(self, name, rules)
         self.loop.now_us = now_us
@@ -158,6 +159,10 @@ class Execution(Follower):
         self.is_closed = False
         self.handle: object = None
         """The ``Run`` that the function was given."""
+        self.seed = 0
+        """The seed of that ``Run``. It tells this execution from those before an ``again`` or a ``replace``."""
+        self.attached: dict[object, object] = {}
+        """State that limits keep for this execution."""
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
@@ -232,7 +237,7 @@ class Execution(Follower):
         self.on_said = _nothing
         self.loop.drop()
         self.compensations.drop()
-        for held in (self.open, self.waits, self.started, self._asked, self._abandoned):
+        for held in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
             held.clear()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 

@@ -66,7 +66,7 @@ class Run:
         self._execution = execution
         self._seed = seed
         self._random: Random | None = None
-        execution.handle = self
+        execution.handle, execution.seed = self, seed
 
     @property
     def now(self) -> datetime:

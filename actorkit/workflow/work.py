@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from contextvars import ContextVar
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -14,9 +15,12 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 
-__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work"]
+__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work", "scopes"]
 
 T = TypeVar("T")
+
+scopes: Final[ContextVar[tuple[object, ...]]] = ContextVar("actorkit_scopes", default=())
+"""The blocks of workflow code, such as those under a limit, in which the current task runs or was created."""
 
 Slot: TypeAlias = Literal["task", "thread"]
 """The limit that a running function counts against: ``functions_max`` or ``threads_max``."""
@@ -69,12 +73,14 @@ class Step(Generic[T]):
         "digest",
         "future",
         "in_handler",
+        "is_idempotent",
         "is_needed",
         "name",
         "number",
         "outcome",
         "reply",
         "rests_on",
+        "scopes",
         "settled",
         "suspect",
         "trace",
@@ -108,6 +114,9 @@ class Step(Generic[T]):
         """True if the step begins only once the run's commit is stored."""
         self.is_needed = False
         """True if the step goes on when the function abandons it, because a cleanup needs its outcome."""
+        self.is_idempotent = False
+        """True for a command that is safe to repeat, and is sent without a key."""
+        self.scopes = scopes.get()
         self.in_handler = False
         """True if the function asked for it in an ``except`` or ``finally`` block that an error had reached."""
         self.suspect: object = None
