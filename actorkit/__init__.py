@@ -16,6 +16,7 @@ from actorkit._compat import install as _install  # noqa: F401  # pyright: ignor
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.call_context import context, current_context
+from actorkit.client import Client
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
 from actorkit.errors import (
@@ -41,6 +42,7 @@ from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
 from actorkit.schedules import Cron, Schedule
+from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.names import workflow_named
@@ -57,9 +59,11 @@ __all__ = [
     "ActorSystem",
     "ActorkitError",
     "CallError",
+    "Client",
     "Cron",
     "Dependency",
     "Event",
+    "EventEnvelope",
     "HandlerFailed",
     "IdempotencyKeyReused",
     "Member",

@@ -90,7 +90,9 @@ class Clustering:
         self._region: Region
         self._read_model: ReadModel
 
-    async def listen(self, *, owns: bool, labels: dict[str, str], fatal: Callable[[JournalFailed], None]) -> None:
+    async def listen(
+        self, *, owns: bool, client: bool = False, labels: dict[str, str], fatal: Callable[[JournalFailed], None]
+    ) -> None:
         """Listens for other nodes. Raises ``OSError`` where the address cannot be bound."""
         await self.remoting.start()
         self.cluster = Cluster(
@@ -101,6 +103,7 @@ class Clustering:
             randomness=self._randomness,
             fatal=fatal,
             owns=owns,
+            client=client,
             labels=labels,
             settings=self._settings.cluster,
         )
@@ -109,6 +112,7 @@ class Clustering:
     def start(self, region: Region, read_model: ReadModel) -> None:
         """Joins the others, with a region that has been started and a read model that has all types."""
         read_model.replicate(self.remoting, region)
+        read_model.replicator.is_off = self.cluster.myself.client
         self._read_model = read_model
         self._region = region
         self.incoming = Incoming(region, self.remoting)
@@ -136,4 +140,8 @@ class Clustering:
 
     def _changed(self) -> None:
         others = (member for member in self.cluster.members if member.node != self.cluster.myself.node)
-        self._read_model.replicator.peers_are(member.address for member in others if member.reachable)
+        self._read_model.replicator.peers_are(
+            member.address
+            for member in others
+            if member.reachable and not (member.client or self.cluster.myself.client)
+        )

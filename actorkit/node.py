@@ -7,7 +7,7 @@ import gc
 import os
 import signal
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from types import TracebackType
@@ -39,6 +39,7 @@ from actorkit.outbox.relay import Relay
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.persistence.events import Event
 from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.known_forms import KnownForms, read_forms
 from actorkit.persistence.published import Published
@@ -51,6 +52,7 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.declared import LABEL, Catalog, Declarations
+from actorkit.sharding.following import EventEnvelope, Following
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
@@ -63,6 +65,7 @@ from actorkit.workflow.runner import Runner
 __all__ = ["ActorSystem", "run"]
 
 A = TypeVar("A", bound="PersistentActor[Any, Any]")
+E = TypeVar("E", bound=Event)
 M = TypeVar("M")
 R = TypeVar("R")
 S = TypeVar("S", bound=State)
@@ -118,7 +121,9 @@ class ActorSystem:
         dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
         schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. They apply
             once all nodes that declare schedules agree. `{}` removes all declared schedules; `None` leaves them alone.
-        owns: Pass `False` for a client, such as a web worker or a script. It makes calls and owns no shards.
+        owns: Pass `False` for a member that makes calls and keeps the read model, but owns no shards.
+        client: Pass `True` for a lighter member, such as a web worker. It owns no shards, keeps no read model, and
+            does not connect to other clients.
         listen: The `host:port` on which to listen for other nodes. Defaults to a free port on the address through which
             this machine reaches the journal.
         advertise: The `host:port` that other nodes use to reach this one, if it differs from `listen`.
@@ -149,6 +154,7 @@ class ActorSystem:
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
         owns: bool = True,
+        client: bool = False,
         listen: str | None = None,
         advertise: str | None = None,
         tls: TlsContexts | None = None,
@@ -168,7 +174,8 @@ class ActorSystem:
         self.settings = settings
         self._overrides = overrides_by_dependency(dependencies)
         self._schedules = None if schedules is None else Declarations(schedules)
-        self._owns = owns
+        self._owns = owns and not client
+        self._client = client
         self._listen = listen
         self._advertise = advertise
         self._tls = tls
@@ -205,6 +212,7 @@ class ActorSystem:
         self.runner: Runner
         """Executes workflow runs on this node. For advanced use."""
         self._ends: Ends
+        self._following: Following
         self.clustering: Clustering
         """This node's membership and connections. For advanced use."""
 
@@ -247,8 +255,9 @@ class ActorSystem:
         if self._read_only:
             self._stage = ""
             return
-        await self.standby.start(self.store)
-        opened.push_async_callback(self.standby.close)
+        if not self._client:
+            await self.standby.start(self.store)
+            opened.push_async_callback(self.standby.close)
         persistence = self.settings.persistence
         self.read_model = ReadModel(
             self.store,
@@ -278,7 +287,7 @@ class ActorSystem:
             with _listening(self._operations, "operations"):
                 labels = {**labels, "operations": await port.open(self._operations)}
         with _listening(clustering.remoting.listens, "other nodes"):
-            await clustering.listen(owns=self._owns, labels=labels, fatal=self._fail)
+            await clustering.listen(owns=self._owns, client=self._client, labels=labels, fatal=self._fail)
         opened.push_async_callback(clustering.remoting.stop)
         self.runtime = ActorRuntime(
             clock=self._clock, randomness=self._randomness, settings=self.settings.actors, name=self.node.name
@@ -296,10 +305,13 @@ class ActorSystem:
         self._start_region(forms)
         for cls in self._entities:
             self.region.register(cls)
-        for cls in self._published():
+        for cls in () if self._client else self._published():
             self.read_model.add(self.region.register(cls))
         clustering.start(self.region, self.read_model)
         opened.push_async_callback(self._stop_region)
+        self._following = Following(self.region, self.store, clustering.remoting, self.settings.sharding)
+        self.writer.on_landed = self._following.stored
+        opened.push_async_callback(self._following.close)
         self.courier.start()
         opened.callback(self.courier.close)
         self.runner.start()
@@ -378,7 +390,7 @@ class ActorSystem:
 
     def _start_inbox(self) -> None:
         """Takes in what other programs post, where the store lets them."""
-        if isinstance(self.store, InboxStore):
+        if isinstance(self.store, InboxStore) and not self._client:
             self._inbox = Inbox(
                 self.region, self.store, self.courier, clock=self._clock, settings=self.settings.sharding
             )
@@ -608,6 +620,30 @@ class ActorSystem:
         )
         return cast("Past[S]", past)
 
+    def events(
+        self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0
+    ) -> AsyncGenerator[EventEnvelope[E], None]:
+        """Follows one entity: yields its stored events, then each new one as soon as it is committed.
+
+        It works on any node, does not activate the entity, and continues through fail-overs and outages of the
+        journal. The iteration ends when this system stops.
+
+        Args:
+            cls: The entity's class.
+            id: The entity's id. The entity need not have events yet.
+            after: The last version that the reader has seen. 0 starts with the first event.
+
+        Raises:
+            VersionNotReached: From the iteration, if the entity has not reached version `after`.
+            EventError: From the iteration, if this program cannot read an event.
+            Overloaded: From the iteration, if this node follows `ShardingSettings.followed_max_entities` already.
+        """
+        self._check_here()
+        if not isinstance(after, int) or not 0 <= after < 2**63:
+            raise ValueError(f"after is {after!r}, which is not a version. Pass a whole number, 0 or greater.")
+        entity_type = self._registered(cls)
+        return self._following.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
+
     def view(self, published: Published[Any, R]) -> View[R]:
         """Returns the read model of a published method: `system.view(Pool.availability)`.
 
@@ -629,6 +665,10 @@ class ActorSystem:
         if published.owner is None:
             raise DeclarationError(
                 f"{published.name} is not a method of a PersistentActor. Use @published only in an entity class."
+            )
+        if self._client:
+            raise ConfigurationError(
+                "A client keeps no read model. Use Client(url, read_model=True) or ActorSystem(url, owns=False)."
             )
         entity_type = self._registered(published.owner)
         return self.read_model.view(entity_type, published)

@@ -43,6 +43,7 @@ from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import EventCodec
 from actorkit.persistence.fingerprint import fingerprint
 from actorkit.persistence.forms import form_of, misfits, stored_form
+from actorkit.persistence.history import plain
 from actorkit.persistence.meaning import canonical
 from actorkit.persistence.signatures import Signature
 from actorkit.persistence.snapshots import encode_state, not_given_again
@@ -208,6 +209,13 @@ def test_a_table_column_holds_a_model_as_json():
     values = msgspec.json.decode(msgspec.json.encode(columns.to_sql(row)))
     assert values["order"]["buyer"] == "Ann"
     assert columns.of_sql(values) == row
+
+
+def test_history_shows_the_fields_of_a_model():
+    assert plain(OrderPlaced(Order(buyerName="Ann"), Cash())) == {
+        "order": {"buyer": "Ann", "lines": [], "note": None, "receipt": None},
+        "payment": {"drawer": 1},
+    }
 
 
 class Colour(enum.Enum):

@@ -63,6 +63,7 @@ class Cluster:
         randomness: Randomness,
         fatal: Callable[[JournalFailed], None],
         owns: bool = True,
+        client: bool = False,
         labels: dict[str, str] | None = None,
         settings: ClusterSettings = ClusterSettings(),  # noqa: B008 - frozen
     ) -> None:
@@ -72,6 +73,7 @@ class Cluster:
         self._randomness = randomness
         self._fatal = fatal
         self._owns = owns
+        self._client = client
         self._labels = dict(labels or {})
         self._settings = settings
         self._connected: set[str] = set()
@@ -102,6 +104,7 @@ class Cluster:
             node,
             self._remoting.address,
             owns=self._owns,
+            client=self._client,
             labels=self._labels,
             settings=self._settings,
             connected=self._connected,
@@ -174,7 +177,7 @@ class Cluster:
 
     async def joined(self) -> None:
         """Returns once this node is up, or leaving."""
-        while self.myself.status is Status.JOINING:
+        while self.joining_state:
             self._changed.clear()
             await self._changed.wait()
 
@@ -333,7 +336,8 @@ class Cluster:
 
     def _connect(self) -> None:
         """Connects to the members that are not reached yet, before a call needs them."""
-        self._send(member.address for member in self._core.members if not member.reachable)
+        unreached = (member for member in self._core.members if not member.reachable)
+        self._send(member.address for member in unreached if not (member.client and self._client))
 
     def _send(self, addresses: Iterable[str]) -> None:
         for address in sorted(set(addresses)):
@@ -349,6 +353,8 @@ class Cluster:
             if member.node != self.myself.node:
                 is_grave = change in _GRAVE and member.status is not Status.LEAVING and not self._leaving
                 write = _log.warning if is_grave else _log.info
+                if member.client or self._client:
+                    write = _log.debug
                 write(f"cluster.member_{change.value}", member=str(member.node), address=member.address)
         for changed in self._subscribers:
             changed()

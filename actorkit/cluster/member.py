@@ -41,9 +41,11 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """False: the node that says this has no connection to it."""
     protocol: int = 1
     """The newest version of the wire protocol that the node supports."""
+    client: bool = False
+    """Whether the member is a client. A client's status stays `JOINING`, so no member depends on reaching it."""
 
     def __str__(self) -> str:
-        state = self.status.name.lower()
+        state = "client" if self.client else self.status.name.lower()
         return f"{self.node} at {self.address or 'no address'} ({state if self.reachable else f'{state}, unreachable'})"
 
 

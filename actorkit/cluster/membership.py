@@ -100,6 +100,7 @@ class Membership:
         labels: dict[str, str],
         settings: ClusterSettings,
         connected: Iterable[str] = (),
+        client: bool = False,
     ) -> None:
         self._settings = settings
         self._others: dict[str, _Other] = {}
@@ -111,7 +112,7 @@ class Membership:
         self._broken: frozenset[frozenset[str]] = frozenset()
         """Pairs of members that do not reach each other."""
         self._broken_since_s = now_s
-        self.myself = Member(node, address, owns=owns, labels=labels, protocol=PROTOCOL_VERSIONS[1])
+        self.myself = Member(node, address, owns=owns, labels=labels, protocol=PROTOCOL_VERSIONS[1], client=client)
         self._shards: dict[int, int] = {}
         self._is_behind = False
         """Something has changed since the last announcement was made."""
@@ -139,6 +140,8 @@ class Membership:
         if not self._there:
             return "the store has not answered yet"
         namesake = self._namesake()
+        if self.myself.client:
+            return ""
         if namesake is not None:
             return f"{namesake} has its name, and has to be gone first"
         waits = ", ".join(str(member) for member in self._unreached())
@@ -188,8 +191,9 @@ class Membership:
 
     def leave(self, now_s: float) -> None:
         """Marks this node as leaving: it is to own no shards, and never comes up if it is still joining."""
-        self.myself = msgspec.structs.replace(self.myself, status=Status.LEAVING)
-        self.look(now_s)
+        if not self.myself.client:
+            self.myself = msgspec.structs.replace(self.myself, status=Status.LEAVING)
+            self.look(now_s)
 
     def look(self, now_s: float) -> None:
         """Asks the store soon, since something has changed here or there."""
@@ -238,7 +242,8 @@ class Membership:
         self._look_around()
         self._advance()
         self._judge(now_s)
-        waits = self.myself.status is Status.JOINING or self.myself.unreached or self._broken
+        is_joining = self.myself.status is Status.JOINING and not self.myself.client
+        waits = is_joining or self.myself.unreached or self._broken
         self._wake_s = self._asked_s + (_SOON_S if waits else self._settings.announce_s)
         for other in others.values():
             self._wake_s = min(self._wake_s, other.still_since_s + self._settings.lease_s)
@@ -271,6 +276,8 @@ class Membership:
         return next((each for each in others if each.node.name == me.node.name and each.number < me.number), None)
 
     def _advance(self) -> None:
+        if self.myself.client:
+            return
         if self.myself.status is Status.JOINING and self._namesake() is None and not self.myself.unreached:
             self.myself = msgspec.structs.replace(self.myself, status=Status.UP)
 

@@ -67,6 +67,8 @@ class GroupCommit:
         self.commit_last_s = 0.0
         self.has_room = settings.queue_max_appends > 0
         """True if the next append, if it is as large as those that wait, will be taken."""
+        self.on_landed: Callable[[Sequence[Append]], None] = lambda appends: None
+        """Called for each batch that the store has answered, also if it failed or came too late."""
         self._journal = journal
         self._settings = settings
         self._queue: list[Append] = []
@@ -194,6 +196,7 @@ class GroupCommit:
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
         """Takes the outcome of a batch, once the store has answered or the call was given up."""
         outcome = self._outcome(batch, task)
+        self.on_landed(batch.appends)
         if batch not in self._in_flight:
             self._overdue.discard(task)
             if isinstance(outcome, JournalFailed):

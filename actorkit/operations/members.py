@@ -15,7 +15,7 @@ from actorkit.remoting.security import host_and_port, is_any_address
 
 __all__ = ["MemberView", "Members", "ShardView", "Shards", "living_members", "members_of", "shards_of"]
 
-Standing = Literal["joining", "up", "leaving", "unreachable"]
+Standing = Literal["joining", "up", "leaving", "unreachable", "client"]
 
 _STANDING: Final[dict[Status, Standing]] = {
     Status.JOINING: "joining",
@@ -72,11 +72,15 @@ def members_of(members: Iterable[Member]) -> Members:
                 http=_reached(member, "http"),
                 remoting=member.address,
                 operations=_reached(member, "operations"),
-                status=_STANDING[member.status] if member.reachable else "unreachable",
+                status=_standing(member),
             )
             for member in members
         ]
     )
+
+
+def _standing(member: Member) -> Standing:
+    return "client" if member.client else _STANDING[member.status] if member.reachable else "unreachable"
 
 
 def _reached(member: Member, label: str) -> str:

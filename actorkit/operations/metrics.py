@@ -180,7 +180,7 @@ def _of_remoting(remoting: Remoting) -> Iterator[Metric]:
 
 
 def _of_members(cluster: Cluster) -> Iterator[Metric]:
-    members = Counter(member.status for member in cluster.members)
+    members = Counter(member.status for member in cluster.members if not member.client)
     by_status = {status.name.lower(): members[status] for status in Status}
     unreachable = sum(not member.reachable for member in cluster.members)
     valid = "1 while this node's membership lease is valid, so that it may answer from memory; otherwise 0."

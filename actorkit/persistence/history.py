@@ -15,7 +15,9 @@ from actorkit.errors import VersionNotReached
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
+from actorkit.persistence import models
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.model_types import is_model
 from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import recover
@@ -144,4 +146,8 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> Hist
 
 def plain(value: Any) -> Any:
     """A state or an event as JSON could have it, and as it is now."""
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=repr)
+    return msgspec.to_builtins(value, str_keys=True, enc_hook=_shown)
+
+
+def _shown(value: Any) -> Any:
+    return models.shown(value) if is_model(value.__class__) else repr(value)

@@ -83,6 +83,8 @@ class Replicator:
         self._oldest = (float("-inf"), float("inf"))
         """The cache of ``oldest_s``: the time at which it was computed, and its value."""
         self._say_again_s = float("-inf")
+        self.is_off = False
+        """True in a client, which keeps no read model. Nodes of 0.1 send it their changes all the same."""
         self._tasks: list[asyncio.Task[None]] = []
         for message_type in (DigestRequest, Digest, Updates, Want):
             remoting.register(message_type, self._take)
@@ -152,7 +154,8 @@ class Replicator:
     # ----------------------------------------------------------------------------------------------------------- doing
 
     def _take(self, sender: Peer, message: Any) -> None:
-        self._do(self._core.take(sender.address, message, self._clock.lease_s()))
+        if not self.is_off:
+            self._do(self._core.take(sender.address, message, self._clock.lease_s()))
 
     def _do(self, effects: list[Effect]) -> None:
         for effect in effects:

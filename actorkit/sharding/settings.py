@@ -94,5 +94,14 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     is usually notified.
     """
 
+    followed_max_entities: int = 100_000
+    """The maximum number of entities whose events one node follows. Beyond it, `ActorSystem.events` raises
+    `Overloaded`.
+    """
+    follow_poll_s: float = 60.0
+    """The interval at which a node polls each entity that it follows. This is a fallback: the entity's owner usually
+    notifies the node at once.
+    """
+
     drain_timeout_s: float = 10.0
     """How long a stopping node waits for calls in progress."""

@@ -1,0 +1,255 @@
+"""The API of the synchronous client. A call is a value, so ``client(pool.reserve(3))`` is typed without stubs."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from contextlib import AbstractContextManager, ExitStack, suppress
+from functools import partial
+from typing import Any, Self, TypeVar, overload
+
+import structlog
+
+from actorkit._util.loops import running_loop
+from actorkit.client.sessions import Session, Sessions
+from actorkit.config import SystemSettings
+from actorkit.errors import ConfigurationError, JournalFailed
+from actorkit.ids import PersistenceId
+from actorkit.node import ActorSystem
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.calls import Call
+from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.events import Event
+from actorkit.remoting.tls import TlsContexts
+from actorkit.sharding.following import EventEnvelope
+from actorkit.workflow.execution import Follower
+from actorkit.workflow.parts import Part
+
+__all__ = ["Client"]
+
+A = TypeVar("A", bound="PersistentActor[Any, Any]")
+E = TypeVar("E", bound=Event)
+T = TypeVar("T")
+
+_log = structlog.get_logger("actorkit.client")
+
+
+class Client:
+    """Calls entities and workflows from code that is not asynchronous.
+
+    Create one at module level and share it between threads::
+
+        client = Client("postgresql://db/shop")
+        reservation = client(client.get(Pool, "gpu").reserve(3))
+
+    The first call in each process connects, on a background thread. A client and its references stay valid across
+    `fork`. The client owns no entities, so at least one node must run on the same journal.
+
+    Args:
+        journal: The journal's URL. Or a function that returns a new `ActorSystem`, which gives you all of its
+            options: use `Client(lambda: ActorSystem(url))` in a script that runs without other nodes.
+        read_model: Whether to keep a copy of the read model, for `client.run(lambda system: system.view(...)...)`.
+        idle_s: The time without calls after which the client disconnects. The next call connects again. `None`
+            stays connected. A client that has a read model or runs your own `ActorSystem` always stays connected.
+        tls: The TLS contexts, if the nodes use TLS.
+        settings: The same settings as the nodes have.
+
+    Raises:
+        ConfigurationError: If `journal` is a function and `read_model`, `tls` or `settings` is given.
+    """
+
+    def __init__(
+        self,
+        journal: str | Callable[[], ActorSystem],
+        *,
+        read_model: bool = False,
+        idle_s: float | None = 60.0,
+        tls: TlsContexts | None = None,
+        settings: SystemSettings | None = None,
+    ) -> None:
+        if isinstance(journal, str):
+            make: Callable[[], ActorSystem] = partial(
+                ActorSystem,
+                journal,
+                owns=False,
+                client=not read_model,
+                operations="",
+                tls=tls,
+                settings=settings or SystemSettings(),
+                on_fatal=_disconnect,
+            )
+        elif not callable(journal):
+            raise ConfigurationError(
+                f"Client takes a journal URL or a function that returns an ActorSystem, not a {type(journal).__name__}."
+            )
+        elif read_model or tls is not None or settings is not None:
+            raise ConfigurationError(
+                "A Client that is given a function ignores read_model, tls and settings. Pass them to the ActorSystem."
+            )
+        else:
+            make = journal
+        if idle_s is not None and not idle_s > 0:
+            raise ConfigurationError(f"idle_s is {idle_s!r}. Pass a positive number of seconds, or None.")
+        self._sessions = Sessions(make, idle_s if isinstance(journal, str) and not read_model else None)
+        self._target = _Target(self._sessions)
+
+    @overload
+    def get(self, cls: type[A], id: str) -> A: ...
+    @overload
+    def get(self, cls: Addressed[T], id: str) -> T: ...
+    def get(self, cls: Any, id: str) -> Any:
+        """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect."""
+        if not isinstance(cls, type):
+            return cls.reference(self._target, id)
+        declared = entity_type_of(cls)
+        self._target.classes[declared.name] = cls
+        return EntityReference(self._target, PersistenceId.checked(declared.name, id), declared.handlers)
+
+    def __call__(self, call: Coroutine[Any, Any, T], *, timeout_s: float | None = None) -> T:
+        """Makes a call and returns its result, as `await` would.
+
+        Args:
+            call: A call on a reference from `get`, such as `pool.reserve(3)` or `run.result()`.
+            timeout_s: The longest wait. Commands and queries also have their own deadline.
+
+        Raises:
+            TimeoutError: After `timeout_s`. The command or run continues.
+            RuntimeError: If called from a coroutine, where it would block the event loop.
+        """
+        if not isinstance(call, Coroutine):
+            raise TypeError(f"The client needs a call, as in client(pool.reserve(3)), not a {type(call).__name__}.")
+        began_s = time.monotonic()
+        with ExitStack() as using:
+            try:
+                session = using.enter_context(self._using(timeout_s))
+            except BaseException:
+                call.close()
+                raise
+            return session.wait(call, None if timeout_s is None else timeout_s - (time.monotonic() - began_s))
+
+    @overload
+    def run(self, function: Callable[[ActorSystem], Awaitable[T]], *, timeout_s: float | None = None) -> T: ...
+    @overload
+    def run(self, function: Callable[[ActorSystem], T], *, timeout_s: float | None = None) -> T: ...
+    def run(self, function: Callable[[ActorSystem], Any], *, timeout_s: float | None = None) -> Any:
+        """Runs `function(system)` on the client's event loop, awaits its result if necessary, and returns it.
+
+        Use it for the rest of the `ActorSystem` API, as in `client.run(lambda system: system.runs(order).page())`.
+        Raises what calling the client raises.
+        """
+
+        async def run() -> Any:
+            result = function(self._target.system)
+            return await result if inspect.isawaitable(result) else result
+
+        return self(run(), timeout_s=timeout_s)
+
+    def each(self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T, None, None]:
+        """Iterates over a stream, as in `for part in client.each(run.parts())`.
+
+        `timeout_s` is the longest wait for each item. Raises what calling the client raises. Closing the generator
+        closes the stream.
+        """
+        iterator = aiter(items)
+
+        async def take() -> list[T]:
+            async for item in iterator:
+                return [item]
+            return []
+
+        async def close() -> None:
+            if isinstance(iterator, AsyncGenerator):
+                await iterator.aclose()
+
+        with self._using(timeout_s) as session:
+            try:
+                while taken := session.wait(take(), timeout_s):
+                    yield taken[0]
+            finally:
+                with suppress(ConnectionError):
+                    session.submit(close())
+
+    def events(
+        self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
+    ) -> Generator[EventEnvelope[E], None, None]:
+        """Follows the events of an entity, like `ActorSystem.events`. `timeout_s` is the longest wait for each one."""
+        return self.each(self._target.stream(lambda system: system.events(cls, id, after=after)), timeout_s=timeout_s)
+
+    def close(self) -> None:
+        """Disconnects, after the commands in progress have finished. A later call connects again.
+
+        This also happens when the process exits normally. Other threads that wait for a run get a
+        `ConnectionError`.
+        """
+        self._sessions.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def _using(self, timeout_s: float | None) -> AbstractContextManager[Session]:
+        if running_loop() is not None:
+            raise RuntimeError(
+                "The Client was called from a coroutine, where it would block the event loop. Use an ActorSystem "
+                "there, or await asyncio.to_thread(client, call)."
+            )
+        return self._sessions.using(timeout_s)
+
+
+def _disconnect(error: JournalFailed) -> None:
+    """A client owns nothing, so after a fatal error it starts over instead of ending the caller's process."""
+    _log.error("client.journal_failed", why=str(error), action="the next call connects again")
+    if isinstance(session := threading.current_thread(), Session):
+        session.stop()
+
+
+class _Target(Follower):
+    """The target of a client's references. It finds the system when a call runs, so references outlive systems."""
+
+    def __init__(self, sessions: Sessions) -> None:
+        self._sessions = sessions
+        self.classes: dict[str, type[Any]] = {}
+
+    @property
+    def system(self) -> ActorSystem:
+        session = threading.current_thread()
+        if not isinstance(session, Session) or session.sessions is not self._sessions:
+            raise RuntimeError(
+                "This reference belongs to a Client, so its calls cannot be awaited. Pass the call to that client, as "
+                "in client(pool.reserve(3))."
+            )
+        return session.system
+
+    def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
+        try:
+            region = self.system.region
+            if call.pid.type in self.classes:
+                region.register(self.classes[call.pid.type])
+        except BaseException:
+            call.close()
+            raise
+        return region.begin(call)
+
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
+        return await self.system.runner.ends.follow(pid, has_ended=has_ended)
+
+    async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
+        return await self.system.runner.ends.rewind(pid, step, force=force)
+
+    def listen(self, *args: Any, **kwargs: Any) -> AsyncIterator[Part]:
+        return self.stream(lambda system: system.runner.ends.listen(*args, **kwargs))
+
+    async def stream(self, open: Callable[[ActorSystem], AsyncIterator[T]]) -> AsyncGenerator[T, None]:
+        items = open(self.system)
+        try:
+            async for item in items:
+                yield item
+        finally:
+            if isinstance(items, AsyncGenerator):
+                await items.aclose()

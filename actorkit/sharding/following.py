@@ -1,0 +1,289 @@
+"""Follows the events of single entities, on any node.
+
+Events always come from the journal, and the reader's version is the cursor. An entity's owner only says when to read.
+So a lost notification delays events, and never loses or repeats one. A node subscribes once per entity. It polls until
+the owner has confirmed the subscription, and rarely after that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import Any, Final, Generic, TypeVar
+
+from actorkit import call_context
+from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
+from actorkit.journal.protocols import Append, Journal, Recorded
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.records import decode_metadata
+from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
+from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.region import Region
+from actorkit.sharding.settings import ShardingSettings
+from actorkit.sharding.shard import Shard
+from actorkit.sharding.subscribers import EntitiesChanged, EntitiesFollowed, Subscribers
+
+__all__ = ["EventEnvelope", "Following"]
+
+E_co = TypeVar("E_co", covariant=True)
+
+_PAGE_EVENTS: Final = 100
+_READS_MAX: Final = 2
+"""Reads at a time, so that followers leave connections to commands."""
+_TICK_S: Final = 0.5
+_POLLS_PER_TICK_MAX: Final = 500
+_STREAMS_PER_MESSAGE_MAX: Final = 500
+_HERE: Final = ""
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class EventEnvelope(Generic[E_co]):
+    """One stored event of an entity, as `ActorSystem.events` yields it.
+
+    Attributes:
+        version: The entity's version after this event. Pass it as `after` to resume. Versions can have gaps.
+        event: The event, upcast to its current class.
+        time: When the command ran, in UTC.
+        context: What the caller attached with `actorkit.context`.
+    """
+
+    version: int
+    event: E_co
+    time: datetime
+    context: dict[str, str]
+
+
+@dataclass(eq=False, slots=True)
+class _Feed:
+    """One entity that readers on this node follow."""
+
+    stream: str
+    shard: Shard
+    readers: int = 0
+    changes: int = 0
+    """Counts the reasons to read again."""
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    reads: dict[tuple[int, int], asyncio.Task[list[Recorded]]] = field(default_factory=dict[Any, Any])
+    """The reads in progress, by version and ``changes``. Readers that have caught up share one."""
+
+    def wake(self) -> None:
+        self.changes += 1
+        self.changed.set()
+        self.changed.clear()
+
+
+@dataclass(slots=True)
+class _ShardFeeds:
+    """The followed entities of one shard."""
+
+    owner: tuple[str, int] | None
+    """The address and tenure of the owner that they subscribe to; ``None``: no owner can notify this node."""
+    feeds: dict[str, _Feed]
+
+
+class Following:
+    """The readers of events on this node, and the subscriptions of other nodes."""
+
+    def __init__(self, region: Region, journal: Journal, remoting: Remoting, settings: ShardingSettings) -> None:
+        self._region = region
+        self._journal = journal
+        self._remoting = remoting
+        self._settings = settings
+        self._loop = asyncio.get_running_loop()
+        self._subscribers = Subscribers(remoting, limit=settings.followed_max_entities)
+        self._feeds: dict[str, _Feed] = {}
+        """In the order in which their routine polls are due."""
+        self._unconfirmed: dict[str, _Feed] = {}
+        self._shards: dict[int, _ShardFeeds] = {}
+        self._polls_due = 0.0
+        self._reading = asyncio.Semaphore(_READS_MAX)
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
+        remoting.register(EntitiesChanged, self._notified)
+        remoting.subscribe(self._peer_changed)
+
+    async def close(self) -> None:
+        """Ends every reader's iteration."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for feed in self._feeds.values():
+            feed.wake()
+        await asyncio.gather(
+            *(task for feed in self._feeds.values() for task in feed.reads.values()), return_exceptions=True
+        )
+
+    async def events(
+        self, entity_type: EntityType, stream: str, after: int
+    ) -> AsyncGenerator[EventEnvelope[Any], None]:
+        """Yields the entity's events after that version, until the node stops."""
+        if self._is_closed:
+            return
+        feed = self._join(stream)
+        try:
+            if after and not await self._page(feed, after - 1) and not self._is_closed:
+                raise VersionNotReached(stream, after, await self._last_version(stream, after))
+            while not self._is_closed:
+                changes = feed.changes
+                page = await self._page(feed, after)
+                for record in page:
+                    after = record.sequence
+                    if record.type:  # A command that only sends a message takes a version too.
+                        yield _envelope(entity_type, record)
+                is_caught_up = len(page) < _PAGE_EVENTS
+                del page
+                if is_caught_up and feed.changes == changes:
+                    await feed.changed.wait()
+        finally:
+            self._leave(feed)
+
+    def stored(self, appends: Sequence[Append]) -> None:
+        """Wakes the readers, here and elsewhere, of the entities in a batch that may have been committed."""
+        if self._feeds or self._subscribers.by_address:
+            streams = {append.stream for append in appends if append.events}
+            self._subscribers.changed(streams)
+            for stream in sorted(self._feeds.keys() & streams):
+                self._feeds[stream].wake()
+
+    # ---------------------------------------------------------------------------------------------------- reading
+
+    async def _page(self, feed: _Feed, after: int) -> list[Recorded]:
+        key = after, feed.changes
+        if key not in feed.reads:
+
+            def forget(task: asyncio.Task[list[Recorded]]) -> None:
+                del feed.reads[key]
+                if not task.cancelled():
+                    task.exception()  # All of its readers may have gone.
+
+            with call_context.detached():
+                feed.reads[key] = self._loop.create_task(self._read(feed, after), name="actorkit.events")
+            feed.reads[key].add_done_callback(forget)
+        return await asyncio.shield(feed.reads[key])
+
+    async def _read(self, feed: _Feed, after: int) -> list[Recorded]:
+        """Waits out an outage of the journal, for as long as the entity has readers."""
+        while True:
+            async with self._reading:
+                if self._is_closed or not feed.readers:
+                    return []
+                try:
+                    return await self._journal.read_stream(feed.stream, after=after, limit=_PAGE_EVENTS)
+                except JournalUnavailable:
+                    await asyncio.sleep(_TICK_S)
+
+    async def _last_version(self, stream: str, missing: int) -> int:
+        """Bisects for the entity's version, which is below ``missing``."""
+        reached = 0
+        while missing - reached > 1:
+            middle = (reached + missing) // 2
+            if await self._journal.read_stream(stream, after=middle - 1, limit=1):
+                reached = middle
+            else:
+                missing = middle
+        return reached
+
+    # ---------------------------------------------------------------------------------------------- subscriptions
+
+    def _join(self, stream: str) -> _Feed:
+        feed = self._feeds.get(stream)
+        if feed is None:
+            if len(self._feeds) >= (limit := self._settings.followed_max_entities):
+                setting = "ShardingSettings.followed_max_entities"
+                raise Overloaded("the set of entities that this node follows", limit=limit, setting=setting)
+            shard = self._region.shard_of(stream)
+            feed = self._feeds[stream] = _Feed(stream, shard)
+            group = self._shards.setdefault(shard.number, _ShardFeeds(self._owner(shard), {}))
+            group.feeds[stream] = feed
+            self._subscribe(group, [feed])
+            if self._timer is None:
+                self._tick_later()
+        feed.readers += 1
+        return feed
+
+    def _leave(self, feed: _Feed) -> None:
+        feed.readers -= 1
+        if not feed.readers:
+            group = self._shards[feed.shard.number]
+            del self._feeds[feed.stream], group.feeds[feed.stream]
+            self._unconfirmed.pop(feed.stream, None)
+            self._send(group, removed=[feed.stream])
+            if not group.feeds:
+                del self._shards[feed.shard.number]
+
+    def _owner(self, shard: Shard) -> tuple[str, int] | None:
+        if shard.direct:
+            return _HERE, shard.tenure
+        address = self._region.routing.owner(shard)
+        peer = None if address is None else self._remoting.connected(address)
+        return None if peer is None or peer.version < 2 else (peer.address, shard.owner_tenure)
+
+    def _subscribe(self, group: _ShardFeeds, feeds: Sequence[_Feed]) -> None:
+        for feed in feeds:
+            if group.owner is not None and group.owner[0] == _HERE:
+                self._unconfirmed.pop(feed.stream, None)
+                feed.wake()
+            else:
+                self._unconfirmed[feed.stream] = feed
+        self._send(group, added=[feed.stream for feed in feeds])
+
+    def _send(self, group: _ShardFeeds, *, added: Sequence[str] = (), removed: Sequence[str] = ()) -> None:
+        if group.owner is not None and group.owner[0] != _HERE and not self._is_closed:
+            for start in range(0, len(added) + len(removed), _STREAMS_PER_MESSAGE_MAX):
+                part = slice(start, start + _STREAMS_PER_MESSAGE_MAX)
+                self._remoting.send(group.owner[0], EntitiesFollowed(tuple(added[part]), tuple(removed[part])))
+
+    def _notified(self, peer: Peer, message: EntitiesChanged) -> None:
+        for feed in filter(None, map(self._feeds.get, message.streams)):
+            owner = self._shards[feed.shard.number].owner
+            if owner is not None and owner[0] == peer.address:
+                self._unconfirmed.pop(feed.stream, None)
+            feed.wake()
+
+    def _peer_changed(self, event: PeerEvent) -> None:
+        if isinstance(event, Connected | Disconnected):
+            for group in self._shards.values():
+                if group.owner is not None and group.owner[0] == event.address:
+                    group.owner = None
+                    self._unconfirmed.update(group.feeds)
+
+    def _tick_later(self) -> None:
+        with call_context.detached():
+            self._timer = self._loop.call_later(_TICK_S, self._tick)
+
+    def _tick(self) -> None:
+        for feed in _rotate(self._unconfirmed, _POLLS_PER_TICK_MAX):
+            self._send(self._shards[feed.shard.number], added=[feed.stream])
+            feed.wake()
+        for number, group in self._shards.items():
+            if (owner := self._owner(self._region.shards[number])) != group.owner:
+                self._send(group, removed=list(group.feeds))
+                group.owner = owner
+                self._subscribe(group, list(group.feeds.values()))
+        self._polls_due += len(self._feeds) * _TICK_S / max(self._settings.follow_poll_s, _TICK_S)
+        count, self._polls_due = divmod(self._polls_due, 1)
+        for feed in _rotate(self._feeds, int(count)):
+            feed.wake()
+        self._timer = None
+        if self._feeds:
+            self._tick_later()
+
+
+def _rotate(feeds: dict[str, _Feed], count: int) -> Iterable[_Feed]:
+    """Moves the first feeds to the end, and returns them."""
+    first = list(islice(feeds.values(), count))
+    for feed in first:
+        feeds[feed.stream] = feeds.pop(feed.stream)
+    return first
+
+
+def _envelope(entity_type: EntityType, record: Recorded) -> EventEnvelope[Any]:
+    event = entity_type.codec.decode(
+        record.type, record.version, record.payload, stream=record.stream, sequence=record.sequence
+    )
+    time = _EPOCH + timedelta(microseconds=record.time_us)
+    return EventEnvelope(record.sequence, event, time, decode_metadata(record.metadata).context)

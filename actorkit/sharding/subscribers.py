@@ -1,0 +1,55 @@
+"""The owner's side of ``ActorSystem.events``: tells other nodes which of the entities they follow have new events."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+
+import msgspec
+
+from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
+from actorkit.remoting.remoting import Remoting
+
+__all__ = ["EntitiesChanged", "EntitiesFollowed", "Subscribers"]
+
+
+class EntitiesFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-followed"):
+    """Changes the set of entities that the sender follows here. The set ends with the connection."""
+
+    added: tuple[str, ...]
+    removed: tuple[str, ...]
+
+
+class EntitiesChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-changed"):
+    """These entities may have new events. The first such message also confirms a subscription."""
+
+    streams: tuple[str, ...]
+
+
+class Subscribers:
+    """The entities that each other node follows: at most ``limit`` per node. A node polls for the rest."""
+
+    def __init__(self, remoting: Remoting, *, limit: int) -> None:
+        self._remoting = remoting
+        self._limit = limit
+        self.by_address: dict[str, set[str]] = {}
+        remoting.register(EntitiesFollowed, self._follow)
+        remoting.subscribe(self._peer_changed)
+
+    def changed(self, streams: Set[str]) -> None:
+        """Notifies the nodes that follow any of these entities."""
+        for address, followed in self.by_address.items():
+            if found := followed & streams:
+                self._remoting.send(address, EntitiesChanged(tuple(sorted(found))))
+
+    def _follow(self, peer: Peer, message: EntitiesFollowed) -> None:
+        followed = self.by_address.setdefault(peer.address, set())
+        followed.difference_update(message.removed)
+        if added := message.added[: max(self._limit - len(followed), 0)]:
+            followed.update(added)
+            self._remoting.send(peer.address, EntitiesChanged(added))
+        if not followed:
+            del self.by_address[peer.address]
+
+    def _peer_changed(self, event: PeerEvent) -> None:
+        if isinstance(event, Connected | Disconnected):
+            self.by_address.pop(event.address, None)

@@ -1,0 +1,202 @@
+"""The synchronous client, beside a node that runs on another thread."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import actorkit
+from actorkit import (
+    ActorSystem,
+    Client,
+    Event,
+    PersistentActor,
+    Rejected,
+    Run,
+    State,
+    Unavailable,
+    applies,
+    command,
+    published,
+    query,
+    workflow,
+)
+from actorkit.errors import ConfigurationError
+
+
+class Punched(Event):
+    pass
+
+
+class Punches(State):
+    count: int = 0
+
+    @applies(Punched)
+    def punched(self, event: Punched) -> None:
+        self.count += 1
+
+
+class ClientCard(PersistentActor[Punches, Punched]):
+    @command
+    def punch(self, allowed: bool = True) -> int:
+        if not allowed:
+            raise Rejected("Not allowed.")
+        self.emit(Punched())
+        return self.state.count
+
+    @query
+    def count(self) -> int:
+        return self.state.count
+
+    @published
+    def shown(self) -> int | None:
+        return self.state.count
+
+
+@workflow
+async def client_greeting(run: Run, name: str) -> str:
+    run.publish("waiting")
+    return f"{await run.wait(str)} {name}"
+
+
+def until(condition):
+    end_s = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < end_s
+        time.sleep(0.02)
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
+def url(request, tmp_path):
+    if request.param == "sqlite":
+        return f"sqlite:///{tmp_path}/journal.db"
+    server = request.getfixturevalue("postgres")
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+@pytest.fixture
+def node(url):
+    with Client(lambda: ActorSystem(url, shards=4)) as node:
+        node.run(lambda system: system.served())
+        yield node
+
+
+@pytest.fixture
+def client(url, node):
+    with Client(url) as client:
+        yield client
+
+
+def clients_of(node):
+    return node.run(lambda system: [member for member in system.members if member.client])
+
+
+def test_commands_queries_rejections_and_context_from_many_threads(client):
+    card = client.get(ClientCard, "c")
+    with ThreadPoolExecutor(8) as threads:
+        assert sorted(threads.map(lambda _: client(card.punch()), range(40))) == list(range(1, 41))
+    with pytest.raises(Rejected):
+        client(card.punch(False))
+    with actorkit.context(user="ann"):
+        client(card.punch())
+    assert next(client.events(ClientCard, "c", after=40)).context == {"user": "ann"}
+    assert client.run(lambda system: system.state_at(ClientCard, "c", version=2)).state.count == 2
+
+
+def test_a_run_continues_after_a_timeout_and_can_be_streamed(client):
+    run = client.get(client_greeting, "r")
+    client(run.start("Ann"))
+    with pytest.raises(TimeoutError):
+        client(run.result(), timeout_s=0.05)
+    parts = client.each(run.parts())
+    assert next(parts).value == "waiting"
+    client(run.signal("Hello"))
+    assert list(parts) == []
+    assert client(run("Ann")) == "Hello Ann"
+
+
+def test_a_stream_times_out_and_frees_its_subscription(client):
+    with pytest.raises(TimeoutError):
+        next(client.events(ClientCard, "quiet", timeout_s=0.5))
+    until(lambda: not client.run(lambda system: system._following._feeds))
+
+
+def test_a_client_owns_nothing_keeps_no_read_model_and_ignores_other_clients(url, node, client):
+    with Client(url) as other, Client(url, read_model=True) as reader:
+        for each in (client, other, reader):
+            each(each.get(ClientCard, "c").punch())
+        until(lambda: client.run(lambda system: (len(system.members), system.ready)) == (4, None))
+        assert len({shard.owner for shard in client.run(lambda system: system.shards())}) == 1
+        other_address = other.run(lambda system: system.clustering.remoting.address)
+        assert client.run(lambda system: system.clustering.remoting.connected(other_address)) is None
+        with pytest.raises(ConfigurationError, match="read_model=True"):
+            client.run(lambda system: system.view(ClientCard.shown))
+        until(
+            lambda: (
+                reader.run(lambda system: [e.value for e in system.view(ClientCard.shown).find().entries.values()])
+                == [3]
+            )
+        )
+        assert client.run(lambda system: system.read_model.replicator.catalog.uncovered) == 4
+
+
+def test_an_idle_client_disconnects_and_its_references_stay_valid(url, node):
+    with Client(url, idle_s=0.2) as client:
+        card = client.get(ClientCard, "c")
+        assert client(card.punch()) == 1
+        until(lambda: not clients_of(node))
+        assert client(card.punch()) == 2
+        client(client.get(client_greeting, "r").start("Ann"))
+        with pytest.raises(TimeoutError):  # A client that waits is not idle.
+            client(client.get(client_greeting, "r").result(), timeout_s=0.6)
+
+
+def test_closing_wakes_a_waiting_thread_and_leaves_no_thread_behind(client):
+    run, began = client.get(client_greeting, "r"), threading.Event()
+
+    async def wait(system):
+        await run.start("Ann")
+        began.set()
+        await run.result()
+
+    session = client.run(lambda system: threading.current_thread())
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(client.run, wait)
+        assert began.wait(60)
+        client.close()
+        assert isinstance(waiting.exception(60), ConnectionError)
+    assert not session.is_alive()
+    client(run.signal("Hi"))
+    assert client(run.result()) == "Hi Ann"
+
+
+def test_without_a_node_the_error_says_so(tmp_path):
+    with Client(f"sqlite:///{tmp_path}/journal.db") as client, pytest.raises(Unavailable, match="owns"):
+        client(client.get(ClientCard, "c").count.options(deadline_s=1)())
+
+
+def test_a_failed_start_is_tried_again_by_the_next_call(tmp_path):
+    (tmp_path / "journal.db").mkdir()
+    with Client(lambda: ActorSystem(f"sqlite:///{tmp_path}/journal.db", shards=2)) as client:
+        with pytest.raises(actorkit.ActorkitError):
+            client(client.get(ClientCard, "c").punch())
+        (tmp_path / "journal.db").rmdir()
+        assert client(client.get(ClientCard, "c").punch()) == 1
+
+
+async def test_mistakes_are_errors_and_not_hangs():
+    client, other = Client(lambda: ActorSystem()), Client(lambda: ActorSystem())
+    card = client.get(ClientCard, "c")
+    with pytest.raises(RuntimeError, match="to_thread"):
+        client(card.punch())
+    with pytest.raises(RuntimeError, match=r"client\(pool"):
+        await card.punch()
+    with pytest.raises(RuntimeError, match="that client"):
+        await asyncio.to_thread(other, card.punch())
+    with pytest.raises(TypeError):
+        client(card.punch)
+    assert await asyncio.to_thread(client, card.punch()) == 1
+    for each in (client, other):
+        await asyncio.to_thread(each.close)
