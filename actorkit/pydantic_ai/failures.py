@@ -16,7 +16,7 @@ from pydantic_ai.exceptions import (
 )
 from pydantic_core import to_json, to_jsonable_python
 
-from actorkit.errors import Rejected, StepFailed
+from actorkit.errors import StepFailed
 from actorkit.workflow.rejections import treat_as_rejection
 from actorkit.workflow.texts import error_text, storable
 
@@ -27,12 +27,12 @@ _RETRIED_4XX: Final = (408, 409, 425, 429)
 _FIELD_MAX_BYTES: Final = 10_000
 
 
-class AgentFailed(Rejected, code="actorkit.agent-failed"):
+class AgentFailed(StepFailed, code="actorkit.agent-failed"):
     """An agent has failed, and the workflow function has not caught the error. The run's steps were compensated.
 
     ``details["error"]`` names Pydantic AI's exception class, such as ``UsageLimitExceeded``. ``details["status_code"]``
     is the provider's HTTP status, or ``None``. You will not get this error inside the workflow function, which sees
-    Pydantic AI's own exception.
+    Pydantic AI's own exception. The text may quote the provider, so ``Problem.of`` does not show it to HTTP clients.
     """
 
 

@@ -202,8 +202,9 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | N
         case records.Superseded():
             return RunEntry("run", "Replacement", time, "requested", value=decoded(event.arguments), metadata=metadata)
         case records.PartsPublished():
-            parts = [decoded(part) for part in event.parts]
-            return RunEntry("output", "Streamed output", time, f"{len(parts):,} parts", value=parts)
+            parts = [decoded(part) for part in event.parts or event.channel_parts]
+            channel = f" in channel {event.channel}" if event.channel else ""
+            return RunEntry("output", "Streamed output", time, f"{len(parts):,} parts{channel}", value=parts)
         case records.RunHeld():
             error = event.why if event.error in event.why else f"{event.why}\n{event.error}"
             return RunEntry("run", "Held", time, event.step, "error", error=error)
