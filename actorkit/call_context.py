@@ -7,7 +7,7 @@ library's own callbacks and tasks inherit context variables from arbitrary calle
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from types import MappingProxyType
 from typing import Final
@@ -15,6 +15,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from actorkit._util.spans import tracing
 from actorkit.ids import NO_TRACE, Origin, Trace, request_link
 from actorkit.logs import here
 
@@ -66,10 +67,11 @@ def current_context() -> Mapping[str, str]:
 
 @contextmanager
 def detached() -> Generator[None]:
-    """Keeps the caller's context from the background tasks that are started inside."""
+    """Keeps the caller's context and span from the background tasks that are started inside."""
     token = ambient.set(NO_TRACE)
     try:
-        yield
+        with nullcontext() if tracing.tracer is None else tracing.tracer.detached():
+            yield
     finally:
         ambient.reset(token)
 

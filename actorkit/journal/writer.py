@@ -24,6 +24,7 @@ from typing import TypeAlias
 import msgspec
 import structlog
 
+from actorkit._util.histogram import Histogram
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, Overloaded
 from actorkit.journal.checks import append_bytes
 from actorkit.journal.protocols import Append, AppendResult, Journal
@@ -65,6 +66,9 @@ class GroupCommit:
         self.appends = 0
         self.bytes = 0
         self.commit_last_s = 0.0
+        self.commit_seconds = Histogram()
+        self.landed_s = 0.0
+        """The loop's time at which the last commit ended."""
         self.has_room = settings.queue_max_appends > 0
         """True if the next append, if it is as large as those that wait, will be taken."""
         self.on_landed: Callable[[Sequence[Append]], None] = lambda appends: None
@@ -209,7 +213,9 @@ class GroupCommit:
             self._fail(outcome, batch)
             return
         if not isinstance(outcome, JournalError):
-            self.commit_last_s = asyncio.get_running_loop().time() - batch.started_s
+            self.landed_s = asyncio.get_running_loop().time()
+            self.commit_last_s = self.landed_s - batch.started_s
+            self.commit_seconds.observe(self.commit_last_s)
             self.batches += 1
             self.appends += len(batch.appends)
             self.bytes += batch.size_bytes

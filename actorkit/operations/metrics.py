@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from itertools import accumulate
 from typing import Final, Protocol
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
@@ -105,6 +107,7 @@ class NodeMetrics(Collector):
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
         yield from _of_deliveries(node.courier, node.runner)
+        yield from _of_latencies(node)
         yield from _of_remoting(node.clustering.remoting)
         yield from _of_members(node.clustering.cluster)
         yield from _of_shards(node)
@@ -161,6 +164,22 @@ def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
     yield _counter("messages_failed", "Failed deliveries, which will be retried.", courier.failed)
     yield _gauge("messages_under_way", "Deliveries in progress.", courier.under_way)
     yield _gauge("runs_under_way", "Workflow runs in memory on this node.", runner.under_way)
+
+
+def _histogram(name: str, help: str, histogram: Histogram) -> Metric:
+    bounds = [*map(str, histogram.bounds), "+Inf"]
+    buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+    return HistogramMetricFamily(f"actorkit_{name}", help, buckets=buckets, sum_value=histogram.sum_s)
+
+
+def _of_latencies(node: Measured) -> Iterator[Metric]:
+    command = "Time from the start of a call to the end of its commit, for commands that store something."
+    delay = "Time from when messages or a reminder were due until they were handled. A retry is due anew."
+    step = "Duration of the attempts of workflow step functions."
+    yield _histogram("entity_command_duration_seconds", command, node.counters.command_seconds)
+    yield _histogram("journal_commit_duration_seconds", "Duration of journal commits.", node.writer.commit_seconds)
+    yield _histogram("messages_delay_seconds", delay, node.courier.delay_seconds)
+    yield _histogram("step_duration_seconds", step, node.runner.services.step_seconds)
 
 
 def _of_remoting(remoting: Remoting) -> Iterator[Metric]:

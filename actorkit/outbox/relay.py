@@ -21,6 +21,7 @@ import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit._util.clock import Clock
+from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
@@ -93,6 +94,8 @@ class Relay:
         self._closed = False
         self.delivered = 0
         """Count of messages and reminders that were handled."""
+        self.delay_seconds = Histogram(LONG_BOUNDS_S)
+        """The time from when a delivery was due until it was handled."""
         self.failed = 0
         """Count of deliveries that failed, and are tried again."""
 
@@ -300,6 +303,8 @@ class Relay:
             self._put_off(due, error)
             return
         self.delivered += len(due.calls)
+        if due.at_us:
+            self.delay_seconds.observe(max(self._clock.wall_us() - due.at_us, 0) / 1e6)
         if not due.lane:
             self._let_go(due, may_have_more=False)
             return

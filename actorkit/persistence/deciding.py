@@ -85,6 +85,8 @@ class Decision(msgspec.Struct, eq=False):
     """The feature that the journal must use before the decision is stored."""
     nested_context: dict[str, str] | None = None
     """The context inside an ``actorkit.context`` block of the handler."""
+    onward: Trace | None = None
+    """The call's trace with the command's own span as the parent, if it has a span."""
 
     # ---------------------------------------------------------------------------------- what handlers use as `context`
 
@@ -135,7 +137,7 @@ class Decision(msgspec.Struct, eq=False):
 
     def caused(self) -> Trace:
         """Returns the trace of a message, a reminder or a run that this command causes."""
-        trace, cause = self.call.trace, self.call.command_id
+        trace, cause = self.onward or self.call.trace, self.call.command_id
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
         origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))

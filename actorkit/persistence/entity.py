@@ -19,6 +19,7 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
+from actorkit._util.spans import tracing
 from actorkit.errors import (
     AppendUncertain,
     CallError,
@@ -210,7 +211,10 @@ class Entity:
             if message.settles.name is not None:
                 # By the clock of another node a reminder may be due already: its command sees that time, too.
                 decision.time_us = max(decision.time_us, message.settles.number)
+        span, under_way = None, self.under_way
         try:
+            if tracing.tracer is not None:
+                span = tracing.tracer.command(decision)
             decision.run(self.actor)
             if decision.ending is None:
                 self._accept(decision, caller, message is None or message.is_last)
@@ -230,6 +234,11 @@ class Entity:
             raise
         finally:
             here.decision = None
+            if span is not None:
+                commits = self.under_way > under_way
+                if commits and self.answers:
+                    self.answers[-1].span = span
+                span.decided(decision.ending, commits=commits)
         return not self.ended
 
     # -------------------------------------------------------------------------------------------------------- conclude
@@ -391,8 +400,12 @@ class Entity:
     def _landed(self, answer: Answer, append: Append, result: AppendResult | JournalError | Overloaded) -> None:
         """Takes the result of an append."""
         self.under_way -= 1
+        if answer.span is not None:
+            span, answer.span = answer.span, None
+            span.committed(result)
         if type(result) is Appended:
             answer.durable = True
+            self.services.counters.command_seconds.observe(self.services.writer.landed_s - answer.call.begun_s)
             if append.sends or append.reminders or append.run is not None:
                 self.services.decided(append, result)
             if append.forms:

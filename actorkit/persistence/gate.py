@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from actorkit._util.spans import CommandSpan
 from actorkit.errors import CallError, HandlerFailed
 from actorkit.journal.protocols import Append, Feature, StoredSnapshot
 from actorkit.persistence.calls import Call
@@ -47,6 +48,8 @@ class Answer(msgspec.Struct, eq=False):
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
     effects: Sequence[Callable[[], None]] = ()
+    span: CommandSpan | None = None
+    """The command's span, which ends when the append has a result."""
     feature: Feature | None = None
     """Set if the append was held back until the journal uses this feature. The call is then handled again."""
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from actorkit._util.clock import Clock, Randomness
+from actorkit._util.histogram import Histogram
 from actorkit.errors import JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
@@ -65,6 +66,8 @@ class Counters(msgspec.Struct, gc=False):
     events_replayed: int = 0
     snapshots_ignored: int = 0
     effects_failed: int = 0
+    command_seconds: Histogram = msgspec.field(default_factory=Histogram)
+    """The time from the start of a call to the end of its commit, for each command that stores something."""
 
 
 @dataclass(kw_only=True, slots=True)

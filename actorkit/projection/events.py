@@ -42,6 +42,8 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
     """The event's position in the shard's log. Later events of the shard have greater ones, and come later."""
     context: Mapping[str, str] = {}
     """The values that the caller attached with ``actorkit.context``."""
+    trace_parent: str = ""
+    """The caller's W3C ``traceparent``, if ``actorkit.otel`` was on."""
 
     def __hash__(self) -> int:
         return hash((self.shard, self.position))
@@ -187,4 +189,15 @@ def cause_of(record: Recorded) -> Cause:
     type, _, id = record.stream.partition("/")
     metadata, time = decode_metadata(record.metadata), datetime.fromtimestamp(record.time_us / 1e6, UTC)
     by, command = metadata.handler, metadata.command_id
-    return Cause(type, id, record.sequence, time, by, command, record.shard, record.position, metadata.context)
+    return Cause(
+        type,
+        id,
+        record.sequence,
+        time,
+        by,
+        command,
+        record.shard,
+        record.position,
+        metadata.context,
+        metadata.trace_parent,
+    )

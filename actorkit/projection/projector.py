@@ -27,6 +27,7 @@ from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of
 from actorkit.projection.settings import ProjectionSettings
+from actorkit.projection.spans import TracedOutput
 
 __all__ = ["EventSource", "Projector"]
 
@@ -63,6 +64,7 @@ class Projector:
         self._source = source
         self._progress = progress
         self._output = output
+        self._traced = TracedOutput(output)
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
         self._reader = ShardReader(source.store, settings.events_max)
@@ -161,14 +163,14 @@ class Projector:
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
             batch = self._letters.sort(_records(moved), await self._letters.waiting(db))
-            await self._letters.add(db, {**batch.foreign, **await self._output.take(db, batch.wanted)}.values())
+            await self._letters.add(db, {**batch.foreign, **await self._traced.take(db, batch.wanted)}.values())
         return moved
 
     async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
         """Delivers the events first, and then moves the cursors."""
         async with self._progress.engine.connect() as db:
             before = self._letters.sort(_records(pages), await self._letters.waiting(db))
-        failures = await self._output.take(None, before.wanted)
+        failures = await self._traced.take(None, before.wanted)
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
             # Meanwhile a dead letter may have been resolved, and another release may have started.
@@ -191,6 +193,7 @@ class Projector:
         _LAG.labels(self._output.name).set(0 if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6))
         if pages:
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
+            self._traced.passed({page.shard: page.last.position for page in pages})
             self._cursors |= {page.shard: page.last for page in pages}
             self._has_moved.set()
             self._has_moved = asyncio.Event()

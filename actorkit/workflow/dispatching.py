@@ -12,6 +12,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.backoff import backoff_s
+from actorkit._util.spans import tracing
 from actorkit.call_context import ambient
 from actorkit.errors import IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.persistence.calls import Call
@@ -395,7 +396,7 @@ class Dispatcher:
             return
         try:
             if isinstance(work, FunctionCall):
-                job.reply = (await self._run_function(job, work),)
+                job.reply = (await self._measure_function(job, work),)
             elif isinstance(work, Relay):
                 await self._relay(job, work)
                 job.reply = (None,)
@@ -407,6 +408,16 @@ class Dispatcher:
             raise
         except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
             job.reply = error
+
+    async def _measure_function(self, job: _Job, work: FunctionCall) -> object:
+        services, step, began_s = self._services, job.step, self._services.loop.time()
+        try:
+            if tracing.tracer is None:
+                return await self._run_function(job, work)
+            with tracing.tracer.step(self._stream, step.name, job.attempt, step.trace, services.clock.wall_us()):
+                return await self._run_function(job, work)
+        finally:
+            services.step_seconds.observe(services.loop.time() - began_s)
 
     async def _run_function(self, job: _Job, work: FunctionCall) -> object:
         """Runs a function with effects outside, at least once."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from actorkit._util.clock import Clock
+from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
 from actorkit.workflow.dependencies import Dependencies
@@ -64,3 +65,5 @@ class DriveServices:
     """Says whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]
     """Called with the stream of a run that is not in memory here any more."""
+    step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
+    """The duration of each attempt of a step function."""

@@ -1,0 +1,62 @@
+"""The hook through which ``actorkit.otel`` makes spans. The core imports nothing of OpenTelemetry."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Final, Protocol
+
+from actorkit.ids import Trace
+
+__all__ = ["CommandSpan", "Tracer", "tracing"]
+
+
+class CommandSpan(Protocol):
+    """The span of one command or query."""
+
+    def decided(self, ending: BaseException | None, *, commits: bool) -> None:
+        """Called when the handler has returned. Ends the span unless it waits for a commit."""
+        ...
+
+    def committed(self, result: object) -> None:
+        """Ends the span with the result of its append."""
+        ...
+
+
+class BatchSpans(Protocol):
+    """The spans of the events in one batch of a projection."""
+
+    def end(self, failures: Mapping[str, BaseException], error: BaseException | None = None) -> None:
+        """``failures`` are by stream; ``error`` has hit the whole batch."""
+        ...
+
+
+class Tracer(Protocol):
+    """Makes the spans of a process."""
+
+    def command(self, decision: Any) -> CommandSpan | None:
+        """Starts the span of a ``Decision``; ``None`` if it is not sampled."""
+        ...
+
+    def step(self, run: str, name: str, attempt: int, trace: Trace, now_us: int) -> AbstractContextManager[None]:
+        """Returns the span of one attempt of a step function."""
+        ...
+
+    def projection(self, name: str, records: Sequence[Any]) -> BatchSpans:
+        """Starts the spans of the ``Recorded`` events that a projection is about to handle."""
+        ...
+
+    def detached(self) -> AbstractContextManager[None]:
+        """Returns a block in which no span is current."""
+        ...
+
+
+class _Tracing:
+    __slots__ = ("tracer",)
+
+    def __init__(self) -> None:
+        self.tracer: Tracer | None = None
+
+
+tracing: Final = _Tracing()
+"""``tracing.tracer`` is ``None`` unless the process is instrumented."""

@@ -1,0 +1,272 @@
+"""OpenTelemetry spans for commands, commits, messages, workflow steps and projections. Needs ``actorkit[otel]``.
+
+Call ``instrument()`` once in each process. A call takes along the span that is current where it is made. That W3C trace
+context is stored with the call's events, so the trace continues on other nodes and after restarts. Replays make no
+spans.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from msgspec.structs import replace
+
+from actorkit import __version__
+from actorkit._util.spans import tracing
+from actorkit.call_context import ambient, capture
+from actorkit.errors import ConfigurationError, Rejected
+from actorkit.ids import NO_TRACE, Origin, Trace, link_time_us
+from actorkit.journal.protocols import Appended, Gone, Recorded
+from actorkit.persistence.deciding import Decision
+from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.records import decode_metadata
+
+try:
+    from opentelemetry import context as otel_context
+    from opentelemetry import trace as otel_trace
+    from opentelemetry.context import Context
+    from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider, get_current_span
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ImportError as error:
+    raise ImportError("actorkit.otel needs OpenTelemetry. Run: pip install 'actorkit[otel]'") from error
+
+__all__ = ["instrument", "uninstrument"]
+
+_TRACE_STATE_MAX_CHARS: Final = 512
+"""W3C Trace Context asks for this much to be propagated. A longer ``tracestate`` loses its last entries."""
+_BATCH_SPANS_MAX: Final = 256
+_SAMPLED_DIGITS: Final = frozenset("13579bdf")
+"""The last digit of a ``traceparent`` whose sampled flag is set."""
+_W3C: Final = TraceContextTextMapPropagator()
+
+
+def instrument(
+    tracer_provider: TracerProvider | None = None, *, root_ratio: float = 1.0, link_after_s: float = 60.0
+) -> None:
+    """Turns on spans for all systems and projections of this process. A second call replaces the first.
+
+    Args:
+        tracer_provider: The source of the spans. The default is OpenTelemetry's global provider, even if that is set
+            later.
+        root_ratio: The share of commands and steps outside of any trace that may start one. The provider's sampler
+            then decides. Asking it costs as much as a command, so sample here if most calls have no trace.
+        link_after_s: Work that begins this long after its cause starts a new trace, with a link to the old one. A
+            reminder always does.
+
+    Raises:
+        ConfigurationError: ``root_ratio`` is not between 0 and 1, or ``link_after_s`` is negative.
+    """
+    if not 0 <= root_ratio <= 1:
+        raise ConfigurationError(f"root_ratio must be between 0 and 1, not {root_ratio}.")
+    if not link_after_s >= 0:
+        raise ConfigurationError(f"link_after_s must be at least 0, not {link_after_s}.")
+    tracer = _Tracer(otel_trace.get_tracer("actorkit", __version__, tracer_provider), root_ratio, link_after_s * 1e6)
+    tracing.tracer, capture.trace = tracer, tracer.capture
+
+
+def uninstrument() -> None:
+    """Turns spans off again. Spans that have begun still end."""
+    tracing.tracer, capture.trace = None, ambient.get
+
+
+class _Tracer:
+    """Implements ``actorkit._util.spans.Tracer``."""
+
+    def __init__(self, tracer: otel_trace.Tracer, root_ratio: float, link_after_us: float) -> None:
+        self._tracer = tracer
+        self._root_ratio = root_ratio
+        self._root_credit = 1.0 - root_ratio if root_ratio else 0.0
+        self._link_after_us = link_after_us
+        self._captured: tuple[Span | None, Trace, Trace] = None, NO_TRACE, NO_TRACE
+        """The last span and ambient trace, and their combination. One tuple, because other threads read it."""
+
+    def capture(self) -> Trace:
+        """Returns the trace of a call that is made here."""
+        span, outer = get_current_span(), ambient.get()
+        last_span, last_outer, trace = self._captured
+        if span is not last_span or outer is not last_outer:
+            trace = _within(outer, span)
+            self._captured = span, outer, trace
+        return trace
+
+    def command(self, decision: Decision) -> _CommandSpan | None:
+        call, settles = decision.call, decision.settles
+        trace = call.trace
+        is_caused = settles is not None or call.driver is not None
+        if not is_caused and trace.trace_parent and trace.trace_parent[-1] not in _SAMPLED_DIGITS:
+            return None
+        is_reminder = settles is not None and settles.name is not None
+        is_late = is_reminder or (is_caused and self._is_late(trace, decision.time_us))
+        # The library's own queries, and the saves of runs, would fill the backend with traces of one span.
+        is_save = call.driver is not None and call.key is None and call.handler.name == "advance"
+        may_be_root = call.handler.kind == "command" and not is_save
+        if not self._is_wanted(trace, is_late=is_late, may_be_root=may_be_root):
+            return None
+        attributes = {"actorkit.entity": decision.entity.stream, "actorkit.command_id": call.command_id}
+        kind, attributes["actorkit.kind"] = SpanKind.SERVER, call.handler.kind
+        if settles is not None:
+            kind, attributes["actorkit.kind"] = SpanKind.CONSUMER, "reminder" if is_reminder else "message"
+            attributes["actorkit.sender"] = settles.sender
+        span = self._start(f"{call.pid.type}.{call.handler.name}", kind, trace, attributes, is_late=is_late)
+        decision.onward = _within(trace, span)
+        if not trace.trace_parent:
+            call.trace = decision.onward
+        return _CommandSpan(self._tracer, span) if span.is_recording() else None
+
+    @contextmanager
+    def step(self, run: str, name: str, attempt: int, trace: Trace, now_us: int) -> Generator[None]:
+        is_late = self._is_late(trace, now_us)
+        if not self._is_wanted(trace, is_late=is_late, may_be_root=True):
+            # The step's task has inherited the span of whichever caller happened to wake the run.
+            with _attached(_context_of(trace)):
+                yield
+            return
+        attributes = {"actorkit.kind": "step", "actorkit.run": run, "actorkit.attempt": attempt}
+        span = self._start(f"step {name}", SpanKind.INTERNAL, trace, attributes, is_late=is_late)
+        try:
+            with _attached(otel_trace.set_span_in_context(span, Context())):
+                yield
+        except BaseException as error:
+            _end(span, error)
+            raise
+        _end(span, None)
+
+    def projection(self, name: str, records: Sequence[Recorded]) -> _BatchSpans:
+        spans: list[tuple[str, Span]] = []
+        now_us = time.time() * 1e6
+        for record in records:
+            try:
+                metadata = decode_metadata(record.metadata)
+            except UNDECODABLE:
+                continue
+            if metadata.trace_parent[-1:] in _SAMPLED_DIGITS:
+                trace = Trace(trace_parent=metadata.trace_parent, origin=metadata.origin)
+                attributes = {
+                    "actorkit.kind": "projection",
+                    "actorkit.event": record.type,
+                    "actorkit.event_id": f"{record.stream}/{record.sequence}",
+                    "actorkit.batch_size": len(records),
+                }
+                is_late = now_us - record.time_us > self._link_after_us
+                span = self._start(f"project {name}", SpanKind.CONSUMER, trace, attributes, is_late=is_late)
+                spans.append((record.stream, span))
+                if len(spans) == _BATCH_SPANS_MAX:
+                    break
+        return _BatchSpans(spans)
+
+    @contextmanager
+    def detached(self) -> Generator[None]:
+        with _attached(Context()):
+            yield
+
+    def _is_late(self, trace: Trace, now_us: int) -> bool:
+        origin = trace.origin
+        return origin is not None and bool(origin.parent) and now_us - link_time_us(origin.link) > self._link_after_us
+
+    def _is_wanted(self, trace: Trace, *, is_late: bool, may_be_root: bool) -> bool:
+        """True if the sampler is to be asked for a span."""
+        is_sampled = trace.trace_parent[-1:] in _SAMPLED_DIGITS
+        if trace.trace_parent and not is_late:
+            return is_sampled
+        if is_sampled or not may_be_root:
+            return may_be_root
+        self._root_credit += self._root_ratio
+        if self._root_credit < 1:
+            return False
+        self._root_credit -= 1
+        return True
+
+    def _start(
+        self, name: str, kind: SpanKind, trace: Trace, attributes: Mapping[str, str | int], *, is_late: bool
+    ) -> Span:
+        parent, links = _context_of(trace), list[Link]()
+        if is_late and (cause := get_current_span(parent).get_span_context()).is_valid:
+            parent, links = Context(), [Link(cause)]
+        values = {f"actorkit.context.{key}": value for key, value in trace.context.items()}
+        return self._tracer.start_span(name, parent, kind, {**attributes, **values}, links)
+
+
+class _CommandSpan:
+    """A command's span. It is current while the handler runs, and lasts until the command's events are durable."""
+
+    __slots__ = ("_commit", "_ending", "_span", "_token", "_tracer")
+
+    def __init__(self, tracer: otel_trace.Tracer, span: Span) -> None:
+        self._tracer = tracer
+        self._span = span
+        self._token = otel_context.attach(otel_trace.set_span_in_context(span, Context()))
+        self._commit: Span = otel_trace.INVALID_SPAN
+        self._ending: BaseException | None = None
+
+    def decided(self, ending: BaseException | None, *, commits: bool) -> None:
+        if commits:
+            self._ending, self._commit = ending, self._tracer.start_span("commit", kind=SpanKind.CLIENT)
+        else:
+            _end(self._span, ending)
+        otel_context.detach(self._token)
+
+    def committed(self, result: object) -> None:
+        self._commit.set_attribute("actorkit.result", type(result).__name__)
+        # ``Gone``: the message had been handled before.
+        if not isinstance(result, Appended | Gone):
+            for span in (self._commit, self._span):
+                span.set_attribute("error.type", type(result).__name__)
+                span.set_status(StatusCode.ERROR, "The journal did not confirm the commit.")
+        self._commit.end()
+        _end(self._span, self._ending)
+
+
+class _BatchSpans:
+    def __init__(self, spans: list[tuple[str, Span]]) -> None:
+        self._spans = spans
+
+    def end(self, failures: Mapping[str, BaseException], error: BaseException | None = None) -> None:
+        for stream, span in self._spans:
+            _end(span, failures.get(stream, error))
+
+
+def _end(span: Span, error: BaseException | None) -> None:
+    """A rejection is an answer and a cancellation is a decision, so neither is an error."""
+    if isinstance(error, Rejected):
+        span.set_attribute("actorkit.rejection", error.code)
+    elif isinstance(error, Exception):
+        span.set_attribute("error.type", type(error).__qualname__)
+        span.set_status(StatusCode.ERROR, str(error))
+        span.record_exception(error)
+    elif error is not None:
+        span.set_attribute("actorkit.cancelled", value=True)
+    span.end()
+
+
+@contextmanager
+def _attached(context: Context) -> Generator[None]:
+    token = otel_context.attach(context)
+    try:
+        yield
+    finally:
+        otel_context.detach(token)
+
+
+def _context_of(trace: Trace) -> Context:
+    """Returns a context in which the trace's span is current. A malformed ``traceparent`` gives an empty one."""
+    carrier = {"traceparent": trace.trace_parent}
+    if trace.origin is not None and trace.origin.trace_state:
+        carrier["tracestate"] = trace.origin.trace_state
+    return _W3C.extract(carrier, Context())
+
+
+def _within(trace: Trace, span: Span) -> Trace:
+    """Returns the trace with the span as its parent, or unchanged if the span is invalid."""
+    context = span.get_span_context()
+    if not context.is_valid:
+        return trace
+    origin, state = trace.origin, context.trace_state.to_header() if context.trace_state else ""
+    if len(state) > _TRACE_STATE_MAX_CHARS:
+        state = state[: _TRACE_STATE_MAX_CHARS + 1].rpartition(",")[0]
+    if state != ("" if origin is None else origin.trace_state):
+        origin = replace(origin or Origin(), trace_state=state)
+    parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+    return Trace(trace.correlation, trace.causation, parent, origin)
