@@ -32,6 +32,7 @@ from actorkit.errors import (
     StepFailed,
     Unavailable,
 )
+from actorkit.limits import Debounce, Limit, Rule
 from actorkit.node import ActorSystem, run
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
@@ -61,11 +62,13 @@ __all__ = [
     "CallError",
     "Client",
     "Cron",
+    "Debounce",
     "Dependency",
     "Event",
     "EventEnvelope",
     "HandlerFailed",
     "IdempotencyKeyReused",
+    "Limit",
     "Member",
     "OutcomeUnknown",
     "Overloaded",
@@ -74,6 +77,7 @@ __all__ = [
     "Past",
     "PersistentActor",
     "Rejected",
+    "Rule",
     "Run",
     "RunCancelled",
     "RunReference",

@@ -13,6 +13,7 @@ from actorkit.cli._compat import drain, members, shards
 from actorkit.cli.demo import demo
 from actorkit.cli.entities import entities, history
 from actorkit.cli.journal import journal
+from actorkit.cli.limits import limits
 from actorkit.cli.messages import messages
 from actorkit.cli.node import node
 from actorkit.cli.nodes import top
@@ -66,6 +67,7 @@ for command in (
     messages,
     runs,
     schedules,
+    limits,
     projection,
     letters,
     journal,

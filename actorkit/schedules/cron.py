@@ -27,7 +27,6 @@ _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
 _EXPRESSION_MAX_CHARS: Final = 1_000
 _ARGUMENTS_MAX_BYTES: Final = 250_000
-_FIELDS_WITH_SECONDS: Final = 6
 _SHORTHANDS: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
@@ -61,7 +60,7 @@ class Cron:
     """
 
     expression: str
-    """Five fields (minute, hour, day of month, month, day of week), or a shorthand such as ``@daily``. In UTC, a sixth
+    """Five fields (minute, hour, day of month, month, day of week), or a shorthand such as ``@daily``. A sixth
     field in front gives the seconds."""
     zone: str = "UTC"
     """The IANA name of the time zone in which the expression is read."""
@@ -135,12 +134,10 @@ def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetim
     from cronsim import CronSim, CronSimError
 
     fields = _SHORTHANDS.get(expression.strip().lower(), expression)
-    if len(fields.split()) == _FIELDS_WITH_SECONDS and zone != "UTC":
-        raise ConfigurationError(
-            f"The cron expression {expression!r} has a field for seconds, which works only in UTC: in {zone!r:.60} "
-            "a clock change would skip or repeat ticks. Use five fields, or the zone 'UTC'."
-        )
-    start = after.astimezone(_zone(zone))
+    tz = _zone(zone)
+    local = after.astimezone(tz)
+    # If the clock is about to be set back, earlier readings come again.
+    start = (local - (_utc(local, tz, fold=1) - _utc(local, tz, fold=0))).replace(tzinfo=None)
     try:
         found = CronSim(fields, start)
     except (CronSimError, ValueError, TypeError, AssertionError) as error:
@@ -150,10 +147,35 @@ def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetim
             f"The cron expression {expression!r} is invalid: {cause}. Give minute, hour, day of month, month and day "
             "of week, as in '30 2 * * MON-FRI'."
         ) from None
-    for local in found:
-        # In the hour that repeats in autumn, cronsim can return a time in the past.
-        if (tick := local.astimezone(UTC)) > after:
+    is_fixed = not any(field.startswith("*") for field in fields.split()[-5:-3])
+    for tick in _instants(found, tz, is_fixed=is_fixed):
+        if tick > after:
             yield (after := tick)
+
+
+def _instants(readings: Iterator[datetime], zone: tzinfo, *, is_fixed: bool) -> Iterator[datetime]:
+    """Convert naive clock readings to UTC, ascending, with the rules of Debian's cron for clock changes.
+
+    A fixed time of day comes once: at its first reading, or at the end of the gap that skips it. With a wildcard in the
+    minute or hour, every reading that the clock shows counts. cronsim can do this itself, but not for expressions with
+    seconds or for changes by half an hour.
+    """
+    repeated = deque[datetime]()
+    for reading in readings:
+        wall = reading
+        while is_fixed and _utc(wall, zone, fold=0) > _utc(wall, zone, fold=1):
+            wall = wall.replace(second=0) + timedelta(minutes=1)
+        first, second = _utc(wall, zone, fold=0), _utc(wall, zone, fold=1)
+        while repeated and repeated[0] < first:
+            yield repeated.popleft()
+        if first <= second:
+            yield first
+        if first < second and not is_fixed:
+            repeated.append(second)
+
+
+def _utc(wall: datetime, zone: tzinfo, *, fold: int) -> datetime:
+    return wall.replace(tzinfo=zone, fold=fold).astimezone(UTC)
 
 
 def newest_ticks(expression: str, zone: str, first: datetime, now: datetime, count: int) -> list[datetime]:

@@ -23,6 +23,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.encoding import check_size
 from actorkit.persistence.events import Event, field
+from actorkit.persistence.housekeeping import checkpoint_if_due
 from actorkit.persistence.state import State, applies
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
@@ -54,7 +55,6 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
     """Knows which schedules are declared, so that it can remove those that a release has dropped."""
 
     __keep__ = timedelta(days=7)
-    __checkpoint_every__ = 50
 
     @command
     def declare(self, plans: dict[str, SchedulePlan]) -> None:
@@ -63,6 +63,7 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
             for name in sorted(name for name in {*old, *new} if old.get(name) != new.get(name)):
                 self.send(self.get(Schedule, DECLARED + name).declare(plans.get(name)))
             self.emit(Declared(new))
+            checkpoint_if_due(self)
 
 
 class Declarations:

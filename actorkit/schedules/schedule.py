@@ -14,6 +14,7 @@ from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
+from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
 from actorkit.schedules.cron import SchedulePlan, newest_ticks, ticks_after, with_tick
 from actorkit.schedules.timetable import (
     DECLARED,
@@ -45,6 +46,7 @@ _ON_TIME_TICKS_MAX: Final = 61
 _TRIGGERS_MAX: Final = 100
 _STARTS_AT_ONCE: Final = 50
 _RETRY_MIN, _RETRY_MAX = timedelta(seconds=5), timedelta(minutes=10)
+_DELETE_AFTER: Final = timedelta(hours=1)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -61,7 +63,6 @@ class Schedule(
     """
 
     __keep__ = timedelta(days=7)
-    __checkpoint_every__ = 200
 
     @command
     def set(self, plan: SchedulePlan | None) -> None:
@@ -116,6 +117,7 @@ class Schedule(
             at = max(at, state.triggered_at + timedelta(microseconds=1))
         self.emit(Triggered(at))
         self._start_waiting()
+        checkpoint_if_due(self)
         return Tick(at, is_manual=True).run_id(self.entity_id)
 
     @query
@@ -132,13 +134,16 @@ class Schedule(
 
     @command
     def tick(self) -> None:
-        """Internal: handles the ticks that are due."""
+        """Internal: handles the ticks that are due, or deletes a schedule that was removed."""
         # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
         self.context.call.trace = NO_TRACE
         if self.state.plan is not None:
             self._collect_ticks()
             self._start_waiting()
             self._remind_of_tick()
+            checkpoint_if_due(self)
+        elif not delete_if_possible(self):
+            self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
     @command
     def run_ended(self, run: str, seed: int) -> None:
@@ -147,6 +152,7 @@ class Schedule(
             self.context.call.trace = NO_TRACE
             self.emit(RunFinished(run))
             self._start_waiting()
+            checkpoint_if_due(self)
 
     @command
     def run_continues(self, run: str, probe: int) -> None:
@@ -155,6 +161,7 @@ class Schedule(
         if plan is not None and plan.overlap == "skip" and run == self.state.last_run:
             until = _EPOCH + timedelta(microseconds=probe)
             self._skip([tick for tick in self._waiting_ticks() if tick <= until], f"{run} had not ended")
+            checkpoint_if_due(self)
 
     def _plan(self) -> SchedulePlan:
         if self.state.plan is None:
@@ -176,11 +183,13 @@ class Schedule(
             self.emit(Planned(plan, None if self.state.paused else due))
             self._start_waiting()
             self._remind_of_tick()
+            checkpoint_if_due(self)
 
     def _remove(self) -> None:
         self._skip(self._waiting_ticks(), "the schedule was removed")
         self.emit(Resumed(None), Planned(None, None))
-        self.forget("tick")
+        # Until then, a new plan still waits for the last run of this one.
+        self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
     def _next_tick(self, plan: SchedulePlan) -> datetime | None:
         return next(ticks_after(plan.expression, plan.zone, self.context.now), None)

@@ -1,0 +1,109 @@
+"""The declaration of a limit."""
+
+from __future__ import annotations
+
+import inspect
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.limits.permit import Permit
+from actorkit.limits.rules import DECLARED, Rule, Rules
+from actorkit.workflow.execution import current_execution
+from actorkit.workflow.run import Run
+
+__all__ = ["Limit"]
+
+_NAME_MAX_CHARS: Final = 100
+_KEY_MAX_CHARS: Final = 256
+_PRIORITY_MAX: Final = 1_000_000
+
+
+class Limit:
+    """A cluster-wide concurrency or rate limit for blocks of workflow code.
+
+    ::
+
+        gpu = Limit("gpu", total=Rule(at_once=8, per_second=5), each_key=Rule(at_once=2))
+
+        @workflow
+        async def render(run: Run, tenant: str) -> None:
+            async with gpu(run, key=tenant, priority=1):
+                await draw(tenant)
+
+    The rules are not part of any run's history, so a release may change them while runs wait.
+
+    Args:
+        name: Identifies the limit in the cluster: 1 to 100 printable characters.
+        total: The rule for all keys together.
+        each_key: The rule for each key by itself.
+
+    Raises:
+        ConfigurationError: The name is invalid, or there is no rule.
+        DeclarationError: Another module declares this name with other rules.
+    """
+
+    def __init__(self, name: str, *, total: Rule | None = None, each_key: Rule | None = None) -> None:
+        _check_declaration(name, total, each_key)
+        self._name = name
+        self._rules = Rules(total or Rule(), each_key or Rule())
+        frame = inspect.currentframe()
+        module = "" if frame is None or frame.f_back is None else str(frame.f_back.f_globals.get("__name__"))
+        rules, other = DECLARED.get(name, (self._rules, module))
+        if rules != self._rules and other != module:
+            raise DeclarationError(
+                f"Module {other} declares limit {name!r} with other rules. Import that limit, or use another name."
+            )
+        DECLARED[name] = self._rules, module
+
+    @property
+    def name(self) -> str:
+        """The name of the limit."""
+        return self._name
+
+    def __call__(self, run: Run, *, key: str = "", priority: int = 0) -> AbstractAsyncContextManager[None]:
+        """Return a context manager that waits for a permit and holds it. A waiting run leaves memory.
+
+        The permit is returned when the block has ended and the steps that were started in it have stopped.
+
+        Args:
+            run: The run whose workflow function calls this.
+            key: The tenant, user or resource, in up to 256 characters. Keys take turns.
+            priority: Higher goes first, from -1,000,000 to 1,000,000.
+
+        Raises:
+            RuntimeError: The caller is not the workflow function of ``run``.
+            TypeError: ``key`` is not a ``str``, or ``priority`` is not an ``int``.
+            ValueError: ``key`` or ``priority`` is out of range.
+        """
+        execution = current_execution()
+        if execution is None or execution.handle is not run:
+            raise RuntimeError(
+                f"Limit {self._name!r} works only in a workflow function, with that function's own `run`. Put "
+                "`async with limit(run):` around the call of the step, not inside the step."
+            )
+        _check_request(self._name, key, priority)
+        return Permit(execution, self._name, self._rules, str.__str__(key), int(priority))
+
+    def __repr__(self) -> str:
+        return f"<limit {self._name}: {self._rules.total}; each key: {self._rules.each_key}>"
+
+
+def _check_declaration(name: object, total: object, each_key: object) -> None:
+    if not isinstance(name, str) or not 1 <= len(name) <= _NAME_MAX_CHARS or not name.isprintable():
+        raise ConfigurationError(
+            f"The name of a limit has 1 to {_NAME_MAX_CHARS} printable characters, unlike {name!r:.60}."
+        )
+    if (total is None and each_key is None) or not all(isinstance(each, Rule | None) for each in (total, each_key)):
+        raise ConfigurationError(f"Limit {name!r} needs a rule. Pass total=Rule(...), each_key=Rule(...), or both.")
+
+
+def _check_request(name: str, key: object, priority: object) -> None:
+    if not isinstance(key, str):
+        raise TypeError(f"A key of limit {name!r} is a str, not {type(key).__name__}. Convert it with str().")
+    if not isinstance(priority, int):
+        raise TypeError(f"A priority of limit {name!r} is an int, not {type(priority).__name__}.")
+    if len(key) > _KEY_MAX_CHARS or key.encode(errors="replace").decode() != key:
+        raise ValueError(f"A key of limit {name!r} is valid text of at most {_KEY_MAX_CHARS} characters. Use a hash.")
+    if abs(priority) > _PRIORITY_MAX:
+        raise ValueError(f"A priority of limit {name!r} is from -{_PRIORITY_MAX:,} to {_PRIORITY_MAX:,}.")

@@ -1,0 +1,114 @@
+"""Reads limits from the journal. No node has to be running, and no gate is activated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from datetime import UTC, datetime, timedelta
+from heapq import nsmallest
+from typing import Final
+
+import msgspec
+
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Store
+from actorkit.limits.gate import Gate
+from actorkit.limits.rules import Rule
+from actorkit.limits.tickets import GATE_TYPE, Ticket
+from actorkit.workflow.history import Phase, RunHistory
+from actorkit.workflow.stored import stored_state
+
+__all__ = ["KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
+
+_READS_AT_ONCE: Final = 32
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class PermitStatus(msgspec.Struct, frozen=True):
+    """One run that holds a permit or waits for one."""
+
+    run: str
+    """The run, as ``workflow/id``."""
+    key: str
+    priority: int
+    since: datetime
+    """The time of the grant, or of the request if the run is waiting."""
+    phase: str = ""
+    """The phase of a run that holds a permit. A ``held`` run keeps its permit until it is fixed or terminated."""
+    why: str = ""
+    """Why that run is held."""
+
+
+class KeyStatus(msgspec.Struct, frozen=True):
+    """The number of permits that one key holds and waits for."""
+
+    key: str
+    holding: int
+    waiting: int
+
+
+class LimitStatus(msgspec.Struct, frozen=True):
+    """The rules of a limit as last applied, and who holds and waits. The counts are exact; the lists may be cut."""
+
+    name: str
+    total: Rule
+    each_key: Rule
+    holding: int
+    waiting: int
+    holders: list[PermitStatus]
+    """The longest held first."""
+    waiters: list[PermitStatus]
+    """By priority, then the longest waiting first. Keys take turns, so grants may come in another order."""
+    keys: list[KeyStatus]
+    """The busiest first."""
+
+
+async def list_limits(store: Store, *, limit: int = 20) -> AsyncIterator[LimitStatus]:
+    """Yield every limit that has been used, by name. ``store`` and ``limit`` are as for ``read_limit``."""
+    last = ""
+    while streams := await store.streams(GATE_TYPE, after=last, limit=_READS_AT_ONCE):
+        for stream in streams:
+            if (status := await read_limit(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
+                yield status
+        last = streams[-1]
+
+
+async def read_limit(store: Store, name: str, *, key: str | None = None, limit: int = 20) -> LimitStatus | None:
+    """Return the status of one limit, or ``None`` if no run has used it.
+
+    Args:
+        store: An open journal, such as ``system.store``.
+        name: The name of the limit.
+        key: Count and list only this key.
+        limit: The most entries in each list.
+    """
+    state = await stored_state(store, Gate, str(PersistenceId.checked(GATE_TYPE, name)))
+    if state.rules is None:
+        return None
+
+    def chosen(tickets: Iterable[Ticket]) -> list[Ticket]:
+        return [ticket for ticket in tickets if key in (None, ticket.key)]
+
+    holding, waiting = chosen(state.holders.values()), chosen(state.waiting.values())
+    shown, holders = holding[: max(limit, 0)], list[PermitStatus]()
+    for first in range(0, len(shown), _READS_AT_ONCE):
+        holders += await asyncio.gather(*(_holder(store, each) for each in shown[first : first + _READS_AT_ONCE]))
+    used = (
+        KeyStatus(each, used.holding, used.waiting)
+        for each, used in state.keys.items()
+        if key in (None, each) and (used.holding or used.waiting)
+    )
+    keys = nsmallest(limit, used, key=lambda each: (-each.holding - each.waiting, each.key))
+    waiters = [_status(ticket) for ticket in nsmallest(limit, waiting)]
+    rules = state.rules
+    return LimitStatus(name, rules.total, rules.each_key, len(holding), len(waiting), holders, waiters, keys)
+
+
+async def _holder(store: Store, ticket: Ticket) -> PermitStatus:
+    run = await stored_state(store, RunHistory, ticket.run)
+    return _status(ticket, run.phase, run.why if run.phase == Phase.HELD else "")
+
+
+def _status(ticket: Ticket, phase: str = "", why: str = "") -> PermitStatus:
+    since = _EPOCH + timedelta(microseconds=ticket.since_us)
+    return PermitStatus(ticket.run, ticket.key, -ticket.rank, since, phase, why)

@@ -1,0 +1,173 @@
+"""The workflow's side of a limit: requests a permit, waits for it, and returns it. Replayed with the workflow."""
+
+from __future__ import annotations
+
+import asyncio
+from types import TracebackType
+from typing import Any, Final
+
+from actorkit.ids import PersistenceId
+from actorkit.limits.gate import Gate
+from actorkit.limits.rules import Rules
+from actorkit.limits.tickets import GATE_TYPE, signal_name
+from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.encoding import Encoding
+from actorkit.workflow.execution import Execution
+from actorkit.workflow.work import Step, Wait, scopes
+
+__all__ = ["Permit"]
+
+_HANDLERS: Final = entity_type_of(Gate).handlers
+_ID: Final = Encoding(int, "the id of a ticket")
+_DIGEST: Final = b"permit"
+"""Stands for the arguments, so that changing a rule, a key or a priority holds no run."""
+_FULL_FIRST_S, _FULL_MAX_S = 30.0, 1800.0
+
+
+class _Tickets:
+    """The tickets of one execution at one gate. They share one wait, so that a save does not grow with their number."""
+
+    __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected")
+
+    def __init__(self, execution: Execution, limit: str) -> None:
+        self._execution = execution
+        self._name = signal_name(limit)
+        self._wait: asyncio.Future[int] | None = None
+        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self.count = 0
+        self.expected: set[int] = set()
+        """The requested tickets whose grant has not arrived. A grant can overtake the answer to its request."""
+
+    async def granted(self, id: int) -> None:
+        if id not in self.expected:
+            return
+        future = self._waiting[id] = self._execution.loop.create_future()
+        try:
+            self._listen()
+            await future
+        finally:
+            self._waiting.pop(id, None)
+            if not self._waiting and self._wait is not None:
+                wait, self._wait = self._wait, None
+                wait.cancel()
+
+    def _listen(self) -> None:
+        if self._wait is None:
+            self._wait = self._execution.begin_step(f"signal {self._name}", b"", Wait(self._name, b""), _ID).future
+            self._wait.add_done_callback(self._heard)
+
+    def _heard(self, wait: asyncio.Future[int]) -> None:
+        if wait.cancelled() or self._execution.is_closed:
+            return
+        self._wait = None if self._wait is wait else self._wait
+        self.expected.discard(wait.result())
+        future = self._waiting.pop(wait.result(), None)
+        if future is not None and not future.done():
+            future.set_result(None)
+        if self._waiting:
+            self._listen()
+
+
+class Permit:
+    """One ``async with`` block under a limit."""
+
+    __slots__ = ("_execution", "_gate", "_id", "_key", "_outer", "_priority", "_rules", "_tickets")
+
+    def __init__(self, execution: Execution, limit: str, rules: Rules, key: str, priority: int) -> None:
+        self._execution = execution
+        self._gate = PersistenceId(GATE_TYPE, limit)
+        self._rules = rules
+        self._key = key
+        self._priority = priority
+        self._id: int | None = None
+        self._outer: tuple[object, ...] = ()
+        tickets = execution.attached.get(self._gate)
+        if not isinstance(tickets, _Tickets):
+            tickets = execution.attached[self._gate] = _Tickets(execution, limit)
+        self._tickets = tickets
+
+    async def __aenter__(self) -> None:
+        if self._id is not None:
+            raise RuntimeError(
+                f"This permit of limit {self._gate.id!r} was used before. Call the limit for each block."
+            )
+        execution, tickets = self._execution, self._tickets
+        id = self._id = execution.seed + tickets.count
+        tickets.count += 1
+        tickets.expected.add(id)
+        self._outer = scopes.get()
+        scopes.set((*self._outer, self))
+        try:
+            pause_s = _FULL_FIRST_S
+            arguments = id, execution.seed, execution.name, self._key, self._priority, self._rules
+            while (answer := await self._call("enter", *arguments).future) == "full":
+                await asyncio.sleep(pause_s * (1 + id % 1000 / 1000))
+                pause_s = min(2 * pause_s, _FULL_MAX_S)
+            if answer == "queued":
+                await tickets.granted(id)
+            tickets.expected.discard(id)
+        except BaseException:
+            if self._close():
+                execution.loop.clean_up(self._leave_later())
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._close():
+            return
+        if kind is not None or self._open_steps():
+            # Nothing is awaited after an error. If the error holds the run, the permit stays and no outcome is stored,
+            # so the fixed code continues inside the block.
+            self._execution.loop.clean_up(self._leave_later())
+            return
+        step = self._leave()
+        try:
+            await step.future
+        except asyncio.CancelledError:
+            if not self._execution.is_closed:
+                self._execution.loop.clean_up(_settled(step))
+            raise
+
+    def _close(self) -> bool:
+        """End the block. False: the run is only leaving memory, and keeps its ticket."""
+        if self._execution.is_closed:
+            return False
+        scopes.set(self._outer)
+        return True
+
+    def _open_steps(self) -> list[Step[Any]]:
+        """The steps that were started in the block and have not stopped. They may still use the resource."""
+        steps = self._execution.open.values()
+        return [step for step in steps if self in step.scopes and not isinstance(step.work, Wait)]
+
+    async def _leave_later(self) -> None:
+        while True:
+            # A child run that is being cancelled asks for its next step in the meantime.
+            await asyncio.sleep(0)
+            if not (steps := self._open_steps()):
+                break
+            for step in steps:
+                await step.settle()
+        await self._leave().future
+
+    def _leave(self) -> Step[Any]:
+        assert self._id is not None
+        has_permit = self._id not in self._tickets.expected
+        self._tickets.expected.discard(self._id)
+        # The history so far is stored first. Otherwise a replay would request the returned ticket again.
+        self._execution.look_at_clock()
+        return self._call("leave", self._id, has_permit)
+
+    def _call(self, command: str, *arguments: object) -> Step[Any]:
+        handler = _HANDLERS[command]
+        call: Call[Any] = Call(self._execution, self._gate, handler, arguments)
+        call.close()
+        step = self._execution.begin_step(f"{self._gate}.{command}", _DIGEST, call, handler.signature.reply)
+        step.is_needed = step.is_idempotent = True
+        return step
+
+
+async def _settled(step: Step[Any]) -> None:
+    await step.settle()

@@ -1,0 +1,93 @@
+"""The rules of limits, their rate arithmetic, and the rules that this program has declared."""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Final
+
+import msgspec
+
+from actorkit.errors import ConfigurationError
+
+__all__ = ["DECLARED", "Rule", "Rules"]
+
+_COUNT_MAX: Final = 100_000
+_RATE_MIN, _RATE_MAX = 1e-7, 1e6
+
+
+def _check_count(name: str, value: object, least: int) -> None:
+    if type(value) is not int or not least <= value <= _COUNT_MAX:
+        raise ConfigurationError(f"{name}={value!r} is invalid. Give an integer from {least} to {_COUNT_MAX:,}.")
+
+
+class Rule(msgspec.Struct, frozen=True, kw_only=True):
+    """A concurrency limit, a rate limit, or both: ``Rule(at_once=8, per_second=5)``.
+
+    Raises ``ConfigurationError`` for a number that is out of range.
+    """
+
+    at_once: int | None = None
+    """The most permits that are held at the same time, up to 100,000. With 0, every run waits."""
+    per_second: float | None = None
+    """The rate at which permits are granted. Write ``100 / 60`` for 100 a minute."""
+    burst: int = 1
+    """How many permits may be granted together after a quiet time. With 1, grants are evenly spaced."""
+
+    def __post_init__(self) -> None:
+        if self.at_once is not None:
+            _check_count("at_once", self.at_once, 0)
+        _check_count("burst", self.burst, 1)
+        rate = self.per_second
+        if rate is None:
+            if self.burst != 1:
+                raise ConfigurationError("burst= applies to a rate. Give per_second= too, or use at_once=.")
+        elif type(rate) in (int, float) and _RATE_MIN <= rate <= _RATE_MAX:
+            msgspec.structs.force_setattr(self, "per_second", float(rate))
+        else:
+            raise ConfigurationError(f"per_second={rate!r} is invalid. Give a number from 0.0000001 to 1,000,000.")
+
+    def __str__(self) -> str:
+        parts = [] if self.at_once is None else [f"{self.at_once:,} at once"]
+        if self.per_second is not None:
+            parts.append(f"{self.per_second:g} per second" + (f" (burst {self.burst:,})" if self.burst > 1 else ""))
+        return ", ".join(parts) or "unlimited"
+
+
+class Rules(msgspec.Struct, frozen=True):
+    """The rules of one limit."""
+
+    total: Rule = Rule()
+    each_key: Rule = Rule()
+
+
+DECLARED: Final[dict[str, tuple[Rules, str]]] = {}
+"""The rules of this program's limits by name, each with the module that declares them."""
+
+
+# A rate is a token bucket that is stored as one time: ``full_us``, when the bucket is full again.
+
+
+def has_room(rule: Rule, holding: int) -> bool:
+    return rule.at_once is None or holding < rule.at_once
+
+
+def token_at_us(rule: Rule, full_us: int) -> int:
+    """The time from which the bucket has a token."""
+    return 0 if rule.per_second is None else full_us - (rule.burst - 1) * gap_us(rule)
+
+
+def after_grant_us(rule: Rule, full_us: int, at_us: int) -> int:
+    """The new ``full_us`` after a token is taken at ``at_us``."""
+    return 0 if rule.per_second is None else max(full_us, at_us) + gap_us(rule)
+
+
+def rescaled_us(old: Rule, new: Rule, full_us: int, now_us: int) -> int:
+    """The ``full_us`` with which as many tokens are missing under the new rule as under the old one."""
+    if old.per_second is None or new.per_second is None or full_us <= now_us:
+        return 0
+    return now_us + min((full_us - now_us) * gap_us(new) // gap_us(old), new.burst * gap_us(new))
+
+
+def gap_us(rule: Rule) -> int:
+    """The time in which one token is added; 0 without a rate."""
+    return 0 if rule.per_second is None else ceil(1e6 / rule.per_second)

@@ -1,0 +1,219 @@
+"""The events and the state of a gate. A ticket is one request for a permit."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from actorkit.limits.rules import Rules, after_grant_us, rescaled_us
+from actorkit.persistence.events import Event, field
+from actorkit.persistence.state import State, applies
+
+__all__ = [
+    "GATE_TYPE",
+    "Admitted",
+    "Configured",
+    "GateState",
+    "Granted",
+    "KeyState",
+    "Loaded",
+    "Observed",
+    "Queued",
+    "Released",
+    "Swept",
+    "Ticket",
+    "Unloaded",
+    "WakeSet",
+    "signal_name",
+]
+
+GATE_TYPE: Final = "actorkit.limit"
+
+
+def signal_name(limit: str) -> str:
+    """The name of the signal that grants a permit. No class can have this name."""
+    return f"Permit({limit})"
+
+
+class Ticket(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
+    """Tickets sort in the order in which one key's requests are granted."""
+
+    rank: int
+    """The negated priority."""
+    place: int
+    """Grows in the order of arrival; 0 if the ticket never waited."""
+    id: int
+    """The seed plus the number of this execution's earlier tickets at the gate."""
+    seed: int
+    """Identifies one execution of the run: ``again`` and ``replace`` change it."""
+    run: str
+    key: str
+    since_us: int
+    """The time of the request, and then that of the grant."""
+
+
+class KeyState(msgspec.Struct, array_like=True, gc=False):
+    holding: int = 0
+    waiting: int = 0
+    served: int = 0
+    """The place at the end of the queue when this key last got a permit."""
+    full_us: int = 0
+
+
+class Configured(Event):
+    rules: Rules
+    at_us: int
+
+
+class Queued(Event):
+    ticket: Ticket
+
+
+class Admitted(Event):
+    """A ticket got its permit without waiting."""
+
+    ticket: Ticket
+
+
+class Granted(Event):
+    """A waiting ticket got its permit."""
+
+    id: int
+    at_us: int
+
+
+class Released(Event):
+    """A ticket was returned, with or without its permit."""
+
+    id: int
+
+
+class Observed(Event):
+    """The runs of these holders were asked to report their end."""
+
+    ids: tuple[int, ...]
+
+
+class WakeSet(Event):
+    at_us: int
+
+
+class Swept(Event):
+    """Idle keys whose token bucket is full were dropped."""
+
+    at_us: int
+
+
+class Unloaded(Event):
+    """The tickets and keys were taken out for a checkpoint. ``Loaded`` events of the same command put them back."""
+
+    version: int
+
+
+class Loaded(Event):
+    holders: tuple[Ticket, ...] = ()
+    waiting: tuple[Ticket, ...] = ()
+    unobserved: tuple[int, ...] = ()
+    keys: tuple[tuple[str, KeyState], ...] = ()
+
+
+class GateState(State):
+    rules: Rules | None = None
+    holders: dict[int, Ticket] = field(default_factory=dict[int, Ticket])
+    waiting: dict[int, Ticket] = field(default_factory=dict[int, Ticket])
+    unobserved: dict[int, None] = field(default_factory=dict[int, None])
+    """The holders whose run does not know yet that it must report its end, oldest first."""
+    keys: dict[str, KeyState] = field(default_factory=dict[str, KeyState])
+    places: int = 0
+    full_us: int = 0
+    active_us: int = 0
+    """The time of the newest request or grant."""
+    wake_us: int = 0
+    swept_us: int = 0
+    unloaded_at: int = 0
+
+    @property
+    def size(self) -> int:
+        return max(len(self.holders) + len(self.waiting), len(self.keys))
+
+    @applies(Configured)
+    def configure(self, event: Configured) -> None:
+        old, new = self.rules or Rules(), event.rules
+        self.rules = new
+        self.full_us = rescaled_us(old.total, new.total, self.full_us, event.at_us)
+        for key in self.keys.values():
+            key.full_us = rescaled_us(old.each_key, new.each_key, key.full_us, event.at_us)
+        self.sweep(Swept(event.at_us))
+
+    @applies(Queued)
+    def queue(self, event: Queued) -> None:
+        ticket = self.waiting[event.ticket.id] = event.ticket
+        self._key(ticket.key).waiting += 1
+        self.places, self.active_us = ticket.place, ticket.since_us
+
+    @applies(Admitted)
+    def admit(self, event: Admitted) -> None:
+        self._hold(event.ticket)
+        self.unobserved[event.ticket.id] = None
+
+    @applies(Granted)
+    def grant(self, event: Granted) -> None:
+        ticket = self.waiting.pop(event.id)
+        key = self.keys[ticket.key]
+        self.places += 1
+        key.waiting, key.served = key.waiting - 1, self.places
+        self._hold(msgspec.structs.replace(ticket, since_us=event.at_us))
+
+    @applies(Released)
+    def release(self, event: Released) -> None:
+        if (ticket := self.holders.pop(event.id, None)) is not None:
+            self.keys[ticket.key].holding -= 1
+            self.unobserved.pop(event.id, None)
+        else:
+            ticket = self.waiting.pop(event.id)
+            self.keys[ticket.key].waiting -= 1
+        key = self.keys[ticket.key]
+        if not (key.holding or key.waiting or key.full_us):
+            del self.keys[ticket.key]
+
+    @applies(Observed)
+    def observe(self, event: Observed) -> None:
+        for id in event.ids:
+            del self.unobserved[id]
+
+    @applies(WakeSet)
+    def set_wake(self, event: WakeSet) -> None:
+        self.wake_us = event.at_us
+
+    @applies(Swept)
+    def sweep(self, event: Swept) -> None:
+        now_us = self.swept_us = event.at_us
+        self.keys = {name: key for name, key in self.keys.items() if key.holding or key.waiting or key.full_us > now_us}
+
+    @applies(Unloaded)
+    def unload(self, event: Unloaded) -> None:
+        self.holders, self.waiting, self.unobserved, self.keys = {}, {}, {}, {}
+        self.unloaded_at = event.version
+
+    @applies(Loaded)
+    def load(self, event: Loaded) -> None:
+        self.holders.update((ticket.id, ticket) for ticket in event.holders)
+        self.waiting.update((ticket.id, ticket) for ticket in event.waiting)
+        self.unobserved.update(dict.fromkeys(event.unobserved))
+        self.keys.update(event.keys)
+
+    def _key(self, name: str) -> KeyState:
+        key = self.keys.get(name)
+        if key is None:
+            key = self.keys[name] = KeyState()
+        return key
+
+    def _hold(self, ticket: Ticket) -> None:
+        rules, key = self.rules, self._key(ticket.key)
+        assert rules is not None
+        self.holders[ticket.id] = ticket
+        key.holding += 1
+        key.full_us = after_grant_us(rules.each_key, key.full_us, ticket.since_us)
+        self.full_us = after_grant_us(rules.total, self.full_us, ticket.since_us)
+        self.active_us = ticket.since_us

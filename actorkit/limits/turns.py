@@ -1,0 +1,115 @@
+"""Decides which waiting ticket is next, in logarithmic time.
+
+Among the keys that their own rule allows, the highest priority goes first. At equal priority keys take turns: a key
+that gets a permit goes to the end of the queue. Within a key, tickets of equal priority go in the order of arrival.
+
+This is an index over the gate's state, and is never stored. Outdated heap entries are dropped when they reach the top.
+"""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+from typing import Final
+
+from actorkit.limits.rules import Rule, has_room, token_at_us
+from actorkit.limits.tickets import GateState, Ticket
+
+__all__ = ["Turns"]
+
+_SLACK: Final = 1_000
+
+
+class Turns:
+    """The order of one gate's waiting tickets. The gate reports each change of a ticket."""
+
+    def __init__(self, state: GateState, each_key: Rule) -> None:
+        self._state = state
+        self._each_key = each_key
+        self._lines: dict[str, list[Ticket]] = {}
+        """The waiting tickets of each key, as a heap."""
+        self._ready: list[tuple[int, int, str]] = []
+        """Rank, turn and key. Every key that has room and a waiting ticket is here or in ``_timed``."""
+        self._timed: list[tuple[int, str]] = []
+        """Keys that wait for a token of their own rate, with its time."""
+        self._further: dict[int, set[int]] = {}
+        """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
+        self._changes = 0
+        for ticket in state.holders.values():
+            self._note(ticket)
+        for ticket in state.waiting.values():
+            self._note(ticket)
+            self._lines.setdefault(ticket.key, []).append(ticket)
+        for key, line in list(self._lines.items()):
+            heapify(line)
+            self._offer(key)
+
+    def fits(self, state: GateState) -> bool:
+        """False if the index must be rebuilt: the state is another object, or outdated entries may have piled up."""
+        return state is self._state and self._changes < _SLACK + 2 * state.size
+
+    def added(self, ticket: Ticket) -> None:
+        self._note(ticket)
+        if ticket.place:
+            self._changes += 1
+            line = self._lines.setdefault(ticket.key, [])
+            heappush(line, ticket)
+            if line[0] is ticket:
+                self._offer(ticket.key)
+
+    def granted(self, ticket: Ticket) -> None:
+        self._offer(ticket.key)
+
+    def removed(self, ticket: Ticket) -> None:
+        if ticket.id != ticket.seed:
+            ids = self._further[ticket.seed]
+            ids.discard(ticket.id)
+            if not ids:
+                del self._further[ticket.seed]
+        if ticket.key in self._lines:
+            self._changes += 1
+            self._offer(ticket.key)
+
+    def ids_of(self, seed: int) -> list[int]:
+        """The ids that the tickets of one execution may have."""
+        return [seed, *sorted(self._further.get(seed, ()))]
+
+    def next(self, now_us: int) -> Ticket | None:
+        """The next ticket among those that the rule of their key allows now."""
+        ready, timed = self._ready, self._timed
+        while timed and timed[0][0] <= now_us:
+            self._offer(heappop(timed)[1])
+        while ready:
+            key = ready[0][2]
+            if self._entry(key) == ready[0]:
+                at_us = token_at_us(self._each_key, self._state.keys[key].full_us)
+                if at_us <= now_us:
+                    return self._lines[key][0]
+                heappush(timed, (at_us, key))
+            heappop(ready)
+        return None
+
+    @property
+    def next_token_us(self) -> int | None:
+        """The time at which ``next`` may find a ticket that it does not find now."""
+        return self._timed[0][0] if self._timed else None
+
+    def _note(self, ticket: Ticket) -> None:
+        if ticket.id != ticket.seed:
+            self._further.setdefault(ticket.seed, set()).add(ticket.id)
+
+    def _offer(self, key: str) -> None:
+        if (entry := self._entry(key)) is not None:
+            heappush(self._ready, entry)
+
+    def _entry(self, key: str) -> tuple[int, int, str] | None:
+        """The position of a key in the queue; ``None`` if it has no waiting ticket or no room."""
+        line, waiting = self._lines.get(key, []), self._state.waiting
+        while line and waiting.get(line[0].id) is not line[0]:
+            heappop(line)
+        if not line:
+            self._lines.pop(key, None)
+            return None
+        state = self._state.keys[key]
+        return (
+            (line[0].rank, max(line[0].place, state.served), key) if has_room(self._each_key, state.holding) else None
+        )

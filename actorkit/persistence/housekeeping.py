@@ -1,0 +1,30 @@
+"""Helpers for built-in entities whose history must not grow for ever."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from actorkit.persistence.actor import PersistentActor
+
+__all__ = ["checkpoint_if_due", "delete_if_possible"]
+
+_CHECKPOINT_EVENTS: Final = 200
+
+
+def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
+    """Append a checkpoint about every 200 events. Call it at the end of a command."""
+    emitted = len(actor.context.events)
+    # The command before may have only sent a message, which takes a version too.
+    if emitted and actor.version >= _CHECKPOINT_EVENTS and actor.version % _CHECKPOINT_EVENTS <= emitted:
+        actor.__checkpoint__()
+
+
+def delete_if_possible(actor: PersistentActor[Any, Any]) -> bool:
+    """Delete the entity. False: the journal refuses deletions, because a node of release 7f5fd7a is running.
+
+    The first attempt on such a journal fails the command. So call this from a reminder, which is retried.
+    """
+    if not actor.context.entity.may_use("deletion"):
+        return False
+    actor.delete()
+    return True

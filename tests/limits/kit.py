@@ -1,0 +1,57 @@
+"""A limit whose rules tests may change, and a step that records who uses it."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from actorkit import Limit, Rule, step
+from actorkit.limits import read_limit
+
+NAME = "lim-gpu"
+
+
+def declare(total=None, each_key=None):
+    """Declares the limit again, as a new release would."""
+    return Limit(NAME, total=total, each_key=each_key)
+
+
+gpu = declare(Rule(at_once=1))
+
+
+class Usage:
+    def __init__(self):
+        self.order, self.times = [], []
+        self.now, self.peak = Counter(), Counter()
+        self.broken = set()
+
+
+usage = Usage()
+
+
+@pytest.fixture(autouse=True)
+def fresh_usage():
+    usage.__init__()
+    declare(Rule(at_once=1))
+
+
+@step
+async def lim_use(name: str, seconds: float, key: str = "", stops_in_s: float = 0) -> None:
+    usage.order.append(name)
+    usage.times.append(asyncio.get_running_loop().time())
+    for each in (key, None):
+        usage.now[each] += 1
+        usage.peak[each] = max(usage.peak[each], usage.now[each])
+    try:
+        await asyncio.sleep(seconds)
+    except asyncio.CancelledError:
+        if stops_in_s:
+            await asyncio.sleep(stops_in_s)
+        raise
+    finally:
+        usage.now.subtract((key, None))
+
+
+async def counts(system):
+    status = await read_limit(system.store, NAME)
+    return status.holding, status.waiting
