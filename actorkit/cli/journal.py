@@ -4,26 +4,23 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
-from functools import wraps
 from pathlib import Path
 from typing import TypeVar
 
 import click
-import msgspec
 
 from actorkit.cli.opened import (
-    as_json,
     migrate_sqlite,
     print_table,
     progress_shown,
-    shown_time,
     store_of,
     table_of,
     with_journal,
     with_store,
 )
-from actorkit.cli.options import JournalCommand
+from actorkit.cli.options import JournalCommand, only_journal_url
 from actorkit.cli.replication import check_standby, diff, lag, require
+from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
@@ -43,28 +40,6 @@ _SNAPSHOTS_AT_ONCE = 100
 """Nodes wait for as long as it takes to delete so many."""
 
 _journal_url = click.argument("url", metavar="JOURNAL")
-
-
-def _only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
-    """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
-
-    @click.argument("url", metavar="[JOURNAL]", required=False)
-    @click.option(
-        "--journal",
-        metavar="URL",
-        envvar="ACTORKIT_JOURNAL",
-        show_envvar=True,
-        help="The journal's URL, instead of the JOURNAL argument.",
-    )
-    @wraps(command)
-    def with_url(url: str | None, journal: str | None, **options: object) -> None:
-        if not url and not journal:
-            raise click.UsageError(
-                "Give the journal's URL, such as sqlite:///capacity.db, as JOURNAL or with --journal."
-            )
-        command(url or journal, **options)
-
-    return with_url
 
 
 @click.group()
@@ -94,7 +69,7 @@ def init(url: str, shards: int | None) -> None:
 
 
 @journal.command()
-@_only_journal_url
+@only_journal_url
 def upgrade(url: str) -> None:
     """Migrate the journal to this version of actorkit.
 
@@ -112,12 +87,12 @@ def upgrade(url: str) -> None:
 
 
 @journal.command()
-@_only_journal_url
+@only_journal_url
 def check(url: str) -> None:
     """Check that this version can use the journal.
 
-    Exits with status 1 if the journal is missing or has another version, if the role lacks a privilege, or if the
-    journal requires a standby and has none.
+    Exits with status 1 if the journal is missing or has another version, if the role lacks a privilege, if the
+    journal requires a standby and has none, or if its archive cannot be read from here.
     """
     store = store_of(url)
     if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:
@@ -130,6 +105,7 @@ def _check(url: str) -> None:
     async def say(store: Store) -> None:
         click.echo("The journal is ready to use.")
         await check_standby(store)
+        await check_archive(store)
 
     with_journal(url, say)
 
@@ -168,26 +144,7 @@ def copy_to(source: str, target: str, in_use: bool) -> None:
 
 
 @journal.command()
-@_only_journal_url
-@as_json
-def stats(url: str, as_json: bool) -> None:
-    """Count the entities and events of each type.
-
-    Reads the whole journal. It is safe to run while nodes are running.
-    """
-    found = _surveyed(url)
-    if as_json:
-        click.echo(msgspec.json.encode({"records": found.records, "types": found.types}))
-        return
-    table = table_of("type", "entities", "events", "content", "first event", "last event")
-    for type, each in sorted(found.types.items()):
-        counts = f"{each.entities:,}", f"{each.events:,}", f"{each.content_bytes / 1e6:,.1f} MB"
-        table.add_row(type, *counts, shown_time(each.first_us), shown_time(each.last_us))
-    print_table(table)
-
-
-@journal.command()
-@_only_journal_url
+@only_journal_url
 def verify(url: str) -> None:
     """Check the journal for corruption.
 
@@ -253,7 +210,7 @@ def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
 
 
 @journal.command()
-@_only_journal_url
+@only_journal_url
 def token(url: str) -> None:
     """Print the token for the operations port.
 
@@ -286,7 +243,7 @@ def drop_snapshots(url: str, type: str) -> None:
 
 
 @journal.command()
-@_only_journal_url
+@only_journal_url
 def forms(url: str) -> None:
     """List the recorded event schemas.
 
@@ -329,5 +286,5 @@ def forget(url: str, type: str, event: str | None) -> None:
     with_journal(url, work)
 
 
-for command in (require, lag, diff):
+for command in (require, lag, diff, stats, archive, move_archive, compact):
     journal.add_command(command)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from datetime import timedelta
+from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-__all__ = ["Duration", "JournalCommand"]
+__all__ = ["Duration", "JournalCommand", "only_journal_url"]
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
@@ -55,3 +57,25 @@ class JournalCommand(click.Command):
             elif arg == "--journal" and index + 1 < end:
                 url = args[index + 1]
         return super().parse_args(ctx, args if url is None else [url, *args])
+
+
+def only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
+    """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
+
+    @click.argument("url", metavar="[JOURNAL]", required=False)
+    @click.option(
+        "--journal",
+        metavar="URL",
+        envvar="ACTORKIT_JOURNAL",
+        show_envvar=True,
+        help="The journal's URL, instead of the JOURNAL argument.",
+    )
+    @wraps(command)
+    def with_url(url: str | None, journal: str | None, **options: object) -> None:
+        if not url and not journal:
+            raise click.UsageError(
+                "Give the journal's URL, such as sqlite:///capacity.db, as JOURNAL or with --journal."
+            )
+        command(url or journal, **options)
+
+    return with_url

@@ -1,4 +1,4 @@
-"""Survey: reads all that a journal has, once, and says how much there is of what, and what is wrong with it.
+"""Survey: reads all that a journal has, once, and says what is wrong with it.
 
 What cannot be is that positions of a shard or events of a stream are missing, doubled or out of order, that an older
 owner has written after a newer one, that time goes back within a stream, or that an event is no MessagePack. Positions
@@ -8,36 +8,25 @@ bytes for each entity of one shard.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
 import msgspec
 
-from actorkit.journal.protocols import Recorded, Store
+from actorkit.errors import JournalCorrupt
+from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
-__all__ = ["Survey", "TypeSurvey", "survey"]
+__all__ = ["Survey", "survey"]
 
 _PAGE: Final = 2_000
 _FAULTS_MAX: Final = 1_000
 """The most faults that are reported; a journal that is damaged all over has one for each record."""
 
 
-class TypeSurvey(msgspec.Struct):
-    """The counts of one entity type."""
-
-    entities: int = 0
-    events: int = 0
-    content_bytes: int = 0
-    first_us: int = 0
-    """Time of its first event, in microseconds since 1970 UTC; 0: it has none."""
-    last_us: int = 0
-
-
 class Survey(msgspec.Struct):
-    """The contents of a journal, and its faults."""
+    """The number of records in a journal, and its faults."""
 
-    types: dict[str, TypeSurvey] = {}
     records: int = 0
     faults: list[str] = []
 
@@ -51,51 +40,62 @@ class _SurveyedStream:
 
 
 async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Survey:
-    """Surveys a journal. ``progress`` is told the task, the amount done and the total. Raises what reading the journal
-    raises."""
+    """Surveys a journal. ``progress`` is told the task, the amount done and the total.
+
+    Data that is too damaged to read, such as a missing archive segment, is a fault that ends its shard's survey. Other
+    errors of the store are raised.
+    """
     found = Survey()
     shards = await store.status()
-    total = sum(shard.head for shard in shards)
-    done = 0
-    gapless = store.capabilities.gapless_positions
+    done, total = 0, sum(shard.head for shard in shards)
     for shard in shards:
-        position, epoch = 0, 0
-        streams: dict[str, _SurveyedStream] = {}
-        has_gaps = False
-        while position < shard.head and (page := await store.read_log(shard.shard, after=position, limit=_PAGE)):
-            gaps = Gaps()
-            if gapless and page[-1].position - position > len(page):
-                gaps = await gaps_in(store, {shard.shard: (position, page[-1].position)})
-            for record in page:
-                if record.position > shard.head:
-                    page = [each for each in page if each.position <= shard.head]
-                    break
-                where = f"shard {shard.shard}, position {record.position} ({record.stream}, event {record.sequence})"
-                if gapless and record.position != position + 1:
-                    has_gaps = has_gaps or bool(gaps.all)
-                    if lost := gaps.first_lost(shard.shard, position, record.position - 1):
-                        _add(found, f"{where}: positions {lost[0]} to {lost[1]} are missing")
-                if has_gaps:
-                    await _skip_removed(store, record, streams, found)
-                if record.epoch < epoch:
-                    _add(found, f"{where}: written under epoch {record.epoch}, after epoch {epoch}")
-                position, epoch = record.position, max(epoch, record.epoch)
-                for fault in _look_at(record, found, streams):
-                    _add(found, f"{where}: {fault}")
-            found.records += len(page)
-            progress("read", done + position, total)
-            if not page:
-                break
-        if position < shard.head:
-            gaps = await gaps_in(store, {shard.shard: (position, shard.head)})
-            if lost := gaps.first_lost(shard.shard, position, shard.head):
-                which = "its last record" if lost[1] == shard.head else "a record"
-                _add(found, f"shard {shard.shard}: {which} is missing, at position {lost[1]}")
+        try:
+            async for position in _survey_shard(store, shard, found):
+                progress("read", done + position, total)
+        except JournalCorrupt as error:
+            _add(found, f"shard {shard.shard}: {error}")
         done += shard.head
     return found
 
 
-async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream], found: Survey) -> None:
+async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> AsyncIterator[int]:
+    """Yields the position that it has reached after each page."""
+    gapless = store.capabilities.gapless_positions
+    position, epoch = 0, 0
+    streams: dict[str, _SurveyedStream] = {}
+    has_gaps = False
+    while position < shard.head and (page := await store.read_log(shard.shard, after=position, limit=_PAGE)):
+        gaps = Gaps()
+        if gapless and page[-1].position - position > len(page):
+            gaps = await gaps_in(store, {shard.shard: (position, page[-1].position)})
+        for record in page:
+            if record.position > shard.head:
+                page = [each for each in page if each.position <= shard.head]
+                break
+            where = f"shard {shard.shard}, position {record.position} ({record.stream}, event {record.sequence})"
+            if gapless and record.position != position + 1:
+                has_gaps = has_gaps or bool(gaps.all)
+                if lost := gaps.first_lost(shard.shard, position, record.position - 1):
+                    _add(found, f"{where}: positions {lost[0]} to {lost[1]} are missing")
+            if has_gaps:
+                await _skip_removed(store, record, streams)
+            if record.epoch < epoch:
+                _add(found, f"{where}: written under epoch {record.epoch}, after epoch {epoch}")
+            position, epoch = record.position, max(epoch, record.epoch)
+            for fault in _look_at(record, streams):
+                _add(found, f"{where}: {fault}")
+        found.records += len(page)
+        yield position
+        if not page:
+            break
+    if position < shard.head:
+        gaps = await gaps_in(store, {shard.shard: (position, shard.head)})
+        if lost := gaps.first_lost(shard.shard, position, shard.head):
+            which = "its last record" if lost[1] == shard.head else "a record"
+            _add(found, f"shard {shard.shard}: {which} is missing, at position {lost[1]}")
+
+
+async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream]) -> None:
     """Lets a record follow missing events if an origin makes them needless, or if it has been removed too by now."""
     if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
         return
@@ -103,18 +103,7 @@ async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _Surv
         gaps = await gaps_in(store, {record.shard: (record.position - 1, record.position)})
         if not gaps.all:
             return
-    _stream_of(record, found, streams)[1].sequence = record.sequence - 1
-
-
-def _stream_of(
-    record: Recorded, found: Survey, streams: dict[str, _SurveyedStream]
-) -> tuple[TypeSurvey, _SurveyedStream]:
-    of_type = found.types.setdefault(record.stream.partition("/")[0], TypeSurvey())
-    stream = streams.get(record.stream)
-    if stream is None:
-        stream = streams[record.stream] = _SurveyedStream()
-        of_type.entities += 1
-    return of_type, stream
+    streams.setdefault(record.stream, _SurveyedStream()).sequence = record.sequence - 1
 
 
 def _add(found: Survey, fault: str) -> None:
@@ -122,10 +111,8 @@ def _add(found: Survey, fault: str) -> None:
         found.faults.append(fault)
 
 
-def _look_at(record: Recorded, found: Survey, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
-    """Counts a record, and says what is wrong with it."""
-    of_type, stream = _stream_of(record, found, streams)
-    of_type.content_bytes += len(record.payload)
+def _look_at(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
+    """Says what is wrong with a record."""
     if record.outcome:
         try:
             msgspec.msgpack.decode(record.outcome)
@@ -133,9 +120,7 @@ def _look_at(record: Recorded, found: Survey, streams: dict[str, _SurveyedStream
             yield f"its stored outcome cannot be read: {error}"
     if not record.sequence:
         return
-    of_type.events += 1
-    of_type.first_us = min(of_type.first_us or record.time_us, record.time_us)
-    of_type.last_us = max(of_type.last_us, record.time_us)
+    stream = streams.get(record.stream) or streams.setdefault(record.stream, _SurveyedStream())
     if record.sequence != stream.sequence + 1:
         yield f"it follows event {stream.sequence}"
     if record.time_us < stream.time_us:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import structlog
@@ -33,6 +34,7 @@ from actorkit.errors import (
     RecoveryFailed,
     Unavailable,
 )
+from actorkit.journal.archive.loading import NeedsArchive, database_only
 from actorkit.journal.protocols import StreamStart
 from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import without_frames
@@ -67,6 +69,8 @@ class Openings:
         self._opened = opened
         self._unreadable = unreadable
         self._recoveries = asyncio.Semaphore(services.settings.recoveries_max)
+        self._archive_recoveries = asyncio.Semaphore(services.settings.recoveries_max)
+        """Recoveries that read the archive queue apart, so that a slow archive holds up no other entity."""
 
     async def open_many(self, entities: Sequence[Entity]) -> None:
         """Opens entities that come into memory. Returns when those with short streams are open; others go on alone."""
@@ -104,8 +108,7 @@ class Openings:
             if entity.ended:
                 # Everything of the shard has left memory, and its calls are routed anew.
                 return
-            async with self._recoveries:
-                recovery = await self._recover(entity)
+            recovery = await self._recover_in_turn(entity)
             answers, again = ([], []) if old is None else await self._settle(entity, old, recovery)
         except (JournalError, EventError) as error:
             if not entity.ended:
@@ -204,13 +207,21 @@ class Openings:
 
     # ------------------------------------------------------------------------------------------------------- reading
 
-    async def _recover(self, entity: Entity) -> Recovery:
+    async def _recover_in_turn(self, entity: Entity) -> Recovery:
+        with suppress(NeedsArchive):
+            async with self._recoveries:
+                return await self._recover(entity, from_archive=False)
+        async with self._archive_recoveries:
+            return await self._recover(entity, from_archive=True)
+
+    async def _recover(self, entity: Entity, *, from_archive: bool) -> Recovery:
         """The state as the journal gives it; a store that cannot be reached is asked again for some time."""
         services = self._services
         started_s, page_events, attempt = services.loop.time(), services.settings.recovery_page_events, 1
         while True:
             try:
-                recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
+                with nullcontext() if from_archive else database_only():
+                    recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
                 break
             except JournalFailed as error:
                 services.fatal(error)
@@ -224,7 +235,8 @@ class Openings:
         for sequence, why in recovery.ignored:
             services.counters.snapshots_ignored += 1
             services.snapshots.ignored(entity.entity_type, entity.stream, sequence, why)
-        if services.loop.time() - started_s > services.settings.snapshot_after_recovery_s:
+        is_slow = services.loop.time() - started_s > services.settings.snapshot_after_recovery_s
+        if is_slow or (from_archive and services.settings.snapshot_every_events):
             await self._save_snapshot(entity, recovery)
         return recovery
 

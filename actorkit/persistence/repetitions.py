@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from actorkit.errors import CallError, IdempotencyKeyReused, JournalError, OutcomeUnknown, Overloaded, Unavailable
+from actorkit.journal.archive.loading import recent_events_only
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import DELIVERY, settlements_of
@@ -249,7 +250,8 @@ class Repetitions:
         covered_us = newer_us = 0
         while last > 0 and missing:
             first = max(1, last + 1 - page_events)
-            page = await store.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
+            with recent_events_only():
+                page = await store.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
             for record in page:
                 if record.outcome is not None and (id := decode_metadata(record.metadata).command_id) in found:
                     found[id] = record.outcome
@@ -258,7 +260,7 @@ class Repetitions:
                 # Where some clock has jumped there is such a gap, too: so a long one counts little.
                 covered_us += min(max(newer_us - record.time_us, 0), _GAP_MAX_US)
                 newer_us = record.time_us
-            if not page or covered_us > age_s * 1e6:
+            if not page or page[0].sequence > first or covered_us > age_s * 1e6:
                 break
             last = first - 1
         return found

@@ -32,6 +32,7 @@ PUBLIC_MODULES = (
     "actorkit.clock",
     "actorkit.cluster",
     "actorkit.errors",
+    "actorkit.journal.archive",
     "actorkit.journal.memory",
     "actorkit.journal.postgres",
     "actorkit.journal.protocols",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from typing import Final, TypeAlias, TypeVar
 
@@ -17,7 +18,7 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.files import ArchiveFiles
-from actorkit.journal.archive.index import Segment
+from actorkit.journal.archive.index import ArchiveIndex, Segment
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.archive.segments import blocks_in, decode_block, encode_segment, record_bytes
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
@@ -125,24 +126,23 @@ async def archive_journal(
             "repeated idempotency keys. Give a longer age, such as 30 days."
         )
     archive = archive_of(store)
-    files = await _destination(archive, to)
-    archiver = _Archiver(store, archive, files, Cutoff(older_than, now), progress)
-    total = await archiver.estimate()
-    if dry_run:
-        return ArchiveResult(files.location, total)
-    if total or await archive.index.is_used():
-        await archiver.run()
-    return archiver.result
-
-
-async def _destination(archive: ArchiveReader, to: str | os.PathLike[str] | None) -> ArchiveFiles:
-    index = archive.index
-    stored = await index.location() if await index.is_used() else None
+    stored = await archive.index.location() if await archive.index.is_used() else None
     location = stored if to is None else to
     if location is None:
         raise ConfigurationError("The journal has no archive yet. Give a directory or an S3 URL with --to.")
-    files = ArchiveFiles(location, archive.settings)
-    if stored is not None and (boundaries := await index.boundaries()):
+    with closing(ArchiveFiles(location, archive.settings)) as files:
+        if stored is not None:
+            await _check_destination(archive.index, stored, files)
+        archiver = _Archiver(store, archive, files, Cutoff(older_than, now), progress)
+        total = await archiver.estimate()
+        if dry_run:
+            return ArchiveResult(files.location, total)
+        await archiver.run()
+        return archiver.result
+
+
+async def _check_destination(index: ArchiveIndex, stored: str, files: ArchiveFiles) -> None:
+    if boundaries := await index.boundaries():
         if files.location != stored:
             raise ConfigurationError(
                 f"The journal's archive is at {stored}, not at {files.location}. Leave out --to, or copy the files "
@@ -152,7 +152,6 @@ async def _destination(archive: ArchiveReader, to: str | os.PathLike[str] | None
         shard, last = min(boundaries.items())
         for segment in await index.segments(shard, after=last - 1, limit=1):
             await files.read_whole(segment.name, segment.size_bytes)
-    return files
 
 
 class _Archiver:
@@ -358,16 +357,16 @@ async def move_archive(store: Store, to: str | os.PathLike[str], *, progress: Pr
         JournalUnavailable: The copy cannot be read, or the archive grew during the check.
     """
     archive = archive_of(store)
-    files = ArchiveFiles(to, archive.settings)
     boundaries = await archive.index.boundaries() if await archive.index.is_used() else {}
     if not boundaries:
         raise ConfigurationError("The journal has no archive to move. `actorkit journal archive` creates one.")
     done, total = 0, sum(boundaries.values())
-    async for segment in segments_of(store):
-        await files.read_whole(segment.name, segment.size_bytes)
-        done += segment.last - segment.first + 1
-        if progress is not None:
-            progress("checked", done, total)
+    with closing(ArchiveFiles(to, archive.settings)) as files:
+        async for segment in segments_of(store):
+            await files.read_whole(segment.name, segment.size_bytes)
+            done += segment.last - segment.first + 1
+            if progress is not None:
+                progress("checked", done, total)
     if await archive.index.boundaries() != boundaries:
         raise JournalUnavailable("The archive grew during the check. Stop archiving, copy the new files, and retry.")
     await archive.index.set_location(files.location, replace=True)

@@ -31,6 +31,8 @@ class _Storage(Protocol):
         """The file is complete and durable when this returns."""
         ...
 
+    def close(self) -> None: ...
+
 
 class ArchiveFiles:
     """The files at one location. Raises ``ConfigurationError`` for a bad location or a missing package."""
@@ -79,6 +81,10 @@ class ArchiveFiles:
         except OSError as error:
             raise JournalUnavailable(f"The archive at {self.location} cannot be written: {error}") from None
 
+    def close(self) -> None:
+        """Ends the threads. Reads that are under way finish."""
+        self._storage.close()
+
     def damaged(self, name: str) -> JournalCorrupt:
         return JournalCorrupt(f"The archive segment {name} in {self.location} is damaged. Restore it from a backup.")
 
@@ -95,7 +101,7 @@ class _Directory:
 
     def __init__(self, root: Path, threads: int) -> None:
         self._root = root
-        # A hanging network file system must not use up the loop's default threads. These end with this object.
+        # A hanging network file system must not use up the loop's default threads.
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="actorkit-archive")
 
     async def read(self, name: str, start: int, size_bytes: int) -> bytes:
@@ -103,6 +109,9 @@ class _Directory:
 
     async def write(self, name: str, data: bytes) -> None:
         await asyncio.get_running_loop().run_in_executor(self._threads, self._write, self._root / name, data)
+
+    def close(self) -> None:
+        self._threads.shutdown(wait=False)
 
     def _read(self, name: str, start: int, size_bytes: int) -> bytes:
         with (self._root / name).open("rb") as file:

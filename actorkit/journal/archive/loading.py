@@ -23,7 +23,7 @@ from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["LOCATION_VARIABLE", "Loader", "NeedsArchive", "database_only"]
+__all__ = ["LOCATION_VARIABLE", "Loader", "NeedsArchive", "archive_is_skipped", "database_only", "recent_events_only"]
 
 LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 """The environment variable that makes one process read the archive from another location."""
@@ -32,6 +32,7 @@ _OBJECT_BYTES: Final = 350
 """The memory of a decoded record beyond its encoded size."""
 _position: Final = attrgetter("position")
 _database_only: Final = ContextVar("actorkit.database_only", default=False)
+_skipped: Final = ContextVar("actorkit.archive_skipped", default=False)
 
 
 class NeedsArchive(Exception):
@@ -40,12 +41,26 @@ class NeedsArchive(Exception):
 
 @contextmanager
 def database_only() -> Generator[None]:
-    """Makes reads raise ``NeedsArchive`` instead of waiting for the archive."""
+    """Makes reads of a stream raise ``NeedsArchive`` instead of waiting for the archive."""
     token = _database_only.set(True)
     try:
         yield
     finally:
         _database_only.reset(token)
+
+
+@contextmanager
+def recent_events_only() -> Generator[None]:
+    """Makes reads of a stream leave out what is only in the archive, for callers that look for the last minutes."""
+    token = _skipped.set(True)
+    try:
+        yield
+    finally:
+        _skipped.reset(token)
+
+
+def archive_is_skipped() -> bool:
+    return _skipped.get()
 
 
 class _Cached(NamedTuple):
@@ -80,8 +95,16 @@ class Loader:
                 raise JournalUnavailable(f"Archived records cannot be read. {error}") from None
         return self._files[1]
 
+    def close(self) -> None:
+        if self._files is not None:
+            self._files[1].close()
+        self._files, self._cache_bytes = None, 0
+        self._cache.clear()
+
     async def block(self, block: Block) -> list[Recorded]:
         """The records of a block, by stream and position."""
+        if _database_only.get():
+            raise NeedsArchive
         key = block.name, block.start
         if key not in self._cache:
             async with self._turn():
@@ -116,8 +139,6 @@ class Loader:
 
     @asynccontextmanager
     async def _turn(self) -> AsyncGenerator[None]:
-        if _database_only.get():
-            raise NeedsArchive
         if self._reads >= self._settings.reads_max + self._settings.waiting_max:
             raise JournalUnavailable(
                 f"{self._settings.waiting_max} reads are waiting for the archive. Retry later, or raise "

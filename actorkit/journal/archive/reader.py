@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Final
 
 from actorkit.journal.archive.index import ArchiveIndex, Block
-from actorkit.journal.archive.loading import Loader
+from actorkit.journal.archive.loading import Loader, archive_is_skipped
 from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, Store, StreamStart
@@ -77,7 +77,7 @@ class ArchiveReader:
         """The first archived events after a sequence."""
         events: list[Recorded] = []
         size_bytes, after = 0, max(after, 0)
-        if await self.index.is_used():
+        if not archive_is_skipped() and await self.index.is_used():
             async with aclosing(self._blocks(stream, after)) as blocks:
                 async for records in blocks:
                     wanted = [record for record in records if record.sequence > after]

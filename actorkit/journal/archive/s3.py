@@ -58,6 +58,9 @@ class S3Storage:
         with _without_secrets():
             await obstore.put_async(self._store, name, data, use_multipart=False)
 
+    def close(self) -> None:
+        """obstore closes its connections when the store is dropped."""
+
 
 @contextmanager
 def _without_secrets() -> Generator[None]:

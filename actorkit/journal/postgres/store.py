@@ -200,6 +200,7 @@ class PostgresJournal:
 
     async def close(self) -> None:
         self._appender = None
+        self.archive.loader.close()
         await self._pool.close()
 
     # ----------------------------------------------------------------------------------------------------- standbys

@@ -182,6 +182,7 @@ class SqliteJournal:
         """Closes the connections, the writer's last: the last one to close makes a checkpoint."""
         reader, self._reader = self._reader, None
         writer, self._writer = self._writer, None
+        self.archive.loader.close()
         try:
             await self._helper.close()
         finally:

@@ -1,0 +1,291 @@
+"""Nodes, projections and tools on a journal whose old records are in an archive."""
+
+import asyncio
+import shutil
+import subprocess
+import sys
+from contextlib import aclosing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import sqlalchemy as sa
+
+from actorkit import ActorSystem, Rejected, SystemSettings
+from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, RecoveryFailed
+from actorkit.journal.archive import archive_journal, move_archive
+from actorkit.journal.archive.files import ArchiveFiles
+from actorkit.journal.comparing import lost_records
+from actorkit.journal.copying import copy_journal
+from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.sqlite.backup import back_up, restore
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.projection import Projections, Table, key, on
+from actorkit.testing.contract.kit import some_append
+from tests.archive.kit import (
+    AGE,
+    JAR,
+    ArchiveJar,
+    ArchiveJarFilled,
+    LastYear,
+    archive,
+    archive_until,
+    everything,
+    fill_last_year,
+    in_database,
+    opened,
+    segment_files,
+)
+
+
+def quiet(*_):
+    pass
+
+
+async def test_a_node_that_was_running_reads_what_has_been_archived(url, cold, small_segments):
+    await fill_last_year(url)
+    async with ActorSystem(url) as system:
+        assert await system.get(ArchiveJar, "a").fill(100) == 155
+        before = await everything(system.store)
+        moved = await archive(url, cold)
+        assert (moved.records, moved.segments) == (30, len(segment_files(cold)))
+        assert len(await in_database(system.store)) == 3
+        assert await system.get(ArchiveJar, "b").coins() == 55
+        async with aclosing(system.events(ArchiveJar, "c")) as events:
+            assert [(await anext(events)).event.coins for _ in range(10)] == list(range(1, 11))
+        assert (await system.state_at(ArchiveJar, "a", version=4)).state.coins == 10
+        assert await everything(system.store) == before
+        assert await system.get(ArchiveJar, "b").fill(1) == 56
+    assert (await archive(url, None)).records == 0
+
+
+async def test_a_key_window_that_is_longer_than_the_age_still_deduplicates(url, cold):
+    settings = SystemSettings(persistence=PersistenceSettings(keys_window_s=400 * 86_400))
+
+    async def fill(system):
+        jar = system.get(ArchiveJar, "a")
+        with pytest.raises(Rejected):
+            await jar.fill.options(idempotency_key="rejected")(-1)
+        return [await jar.fill.options(idempotency_key=f"k{coins}")(coins) for coins in (1, 2, 3)]
+
+    async with ActorSystem(url, shards=2, settings=settings, clock=LastYear()) as system:
+        await fill(system)
+        await system.get(ArchiveJar, "a").fill(10)
+    await archive(url, cold)
+    async with ActorSystem(url, settings=settings) as system:
+        assert await fill(system) == [1, 3, 6]
+        assert await system.get(ArchiveJar, "a").coins() == 16
+
+
+class ArchiveJarTotal(Table):
+    jar: str = key()
+    coins: int = 0
+
+    @on(ArchiveJarFilled)
+    def filled(self, event: ArchiveJarFilled) -> None:
+        self.coins += event.coins
+
+
+async def test_a_table_is_built_from_the_archive(url, cold, tmp_path, small_segments):
+    await fill_last_year(url)
+    await archive(url, cold)
+    async with Projections(url, f"sqlite:///{tmp_path}/tables.db", [ArchiveJarTotal]) as projections:
+        await projections.caught_up(ArchiveJarTotal)
+        async with projections.engine.connect() as db:
+            rows = await db.execute(sa.text("SELECT jar, coins FROM archivejartotal ORDER BY jar"))
+    assert rows.all() == [("a", 55), ("b", 55), ("c", 55)]
+
+
+async def test_a_copy_has_every_record_and_needs_no_archive(url, cold, tmp_path):
+    await fill_last_year(url)
+    await archive(url, cold)
+    copy = SqliteJournal(tmp_path / "copy.db")
+    async with opened(url) as store:
+        await copy_journal(store, copy, in_use=False, progress=quiet)
+        assert await in_database(copy) == await everything(store)
+    assert len(await in_database(copy)) == 30
+    await copy.close()
+
+
+async def test_backups_from_before_and_after_archiving_both_restore(tmp_path, cold):
+    file, url = tmp_path / "journal.db", f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url)
+    back_up(file, tmp_path / "before.db", quiet)
+    await archive(url, cold)
+    back_up(file, tmp_path / "after.db", quiet)
+    async with opened(url) as new, opened(f"sqlite:///{tmp_path}/before.db") as old:
+        assert [record async for record in lost_records(old, new)] == []
+    for backup, coins in (("before.db", 58), ("after.db", 58)):
+        restore(file, tmp_path / backup)
+        await fill_last_year(url, times=2)
+        await archive(url, cold)
+        async with ActorSystem(url) as system:
+            assert await system.get(ArchiveJar, "a").coins() == coins
+
+
+DAMAGES = {
+    "missing": lambda file: file.unlink(),
+    "empty": lambda file: file.write_bytes(b""),
+    "cut off": lambda file: file.write_bytes(file.read_bytes()[:-1]),
+    "flipped bit": lambda file: file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1])),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+async def test_a_damaged_segment_is_an_error_that_names_it(tmp_path, cold, damage):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url, jars="a")
+    await archive(url, cold)
+    (file,) = segment_files(cold)
+    intact = file.read_bytes()
+    DAMAGES[damage](file)
+    async with ActorSystem(url) as system:
+        with pytest.raises(RecoveryFailed, match=file.name):
+            await system.get(ArchiveJar, "a").coins()
+        with pytest.raises(JournalCorrupt, match=file.name):
+            await everything(system.store)
+        with pytest.raises(JournalCorrupt, match=file.name):
+            await archive(url, None)
+        assert await system.get(ArchiveJar, "new").fill(1) == 1
+        file.write_bytes(intact)
+        assert len(await system.store.read_stream(f"{JAR}/a", after=0, limit=100)) == 10
+
+
+async def test_a_stalled_archive_holds_up_only_the_entities_that_need_it(tmp_path, cold, monkeypatch):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url, jars="abcdef", times=2)
+    await archive(url, cold)
+    settings = SystemSettings(persistence=PersistenceSettings(recoveries_max=1, snapshot_every_events=5))
+    async with ActorSystem(url, settings=settings) as system:
+        # Recovering this jar takes the only recovery slot, because it has a snapshot or a long history.
+        await asyncio.gather(*(system.get(ArchiveJar, "recent").fill(1) for _ in range(300)))
+    read, reading, answers = ArchiveFiles.read, asyncio.Event(), asyncio.Event()
+
+    async def stalled(*arguments):
+        reading.set()
+        await answers.wait()
+        return await read(*arguments)
+
+    monkeypatch.setattr(ArchiveFiles, "read", stalled)
+    async with ActorSystem(url, settings=settings) as system:
+        waiting = asyncio.gather(*(system.get(ArchiveJar, jar).coins.options(deadline_s=60)() for jar in "abcdef"))
+        await reading.wait()
+        assert await system.get(ArchiveJar, "recent").fill.options(deadline_s=30)(1) == 301
+        answers.set()
+        assert await waiting == [3] * 6
+
+
+async def test_an_entity_needs_the_archive_only_for_its_first_activation(tmp_path, cold):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url)
+    await archive(url, cold)
+    for _ in range(2):
+        async with ActorSystem(url) as system:
+            assert await system.get(ArchiveJar, "a").coins() == 55
+        shutil.rmtree(cold, ignore_errors=True)
+
+
+async def test_looking_up_a_new_key_does_not_read_the_archive(store, cold):
+    await store.append([some_append(n, key=f"k{n}", outcome=b"") for n in range(20)])
+    await archive_until(store, cold, 1_000)
+    assert (await store.find_key("pool/a", "k3", since_us=0)).sequence == 4
+    shutil.rmtree(cold)
+    await store.close()
+    await store.open(None)
+    assert await store.find_key("pool/a", "new", since_us=0) is None
+    assert await store.recent_keys("pool/a", since_us=1_000, limit=5) == []
+    assert (await store.read_logs({0: (19, 20)}))[0].sequence == 20
+
+
+async def test_two_archivers_at_once_move_each_record_once(url, cold, small_segments):
+    await fill_last_year(url, times=20)
+    async with opened(url) as store:
+        before = await everything(store)
+        await asyncio.gather(archive(url, cold), archive(url, cold))
+        assert await everything(store) == before
+        assert len(await in_database(store)) == 3
+
+
+async def test_a_hole_in_the_log_stops_the_archiver(store, cold, monkeypatch):
+    await store.append([some_append(n) for n in range(5)])
+    read = store.archive.index.read_log
+
+    async def with_hole(*arguments, **options):
+        return [record for record in await read(*arguments, **options) if record.position != 3]
+
+    monkeypatch.setattr(store.archive.index, "read_log", with_hole)
+    with pytest.raises(JournalCorrupt, match="3 to 3"):
+        await archive_until(store, cold, 1_000)
+    assert not cold.exists()
+
+
+async def test_nothing_is_deleted_if_the_archive_returns_other_data(store, cold, monkeypatch):
+    await store.append([some_append(n) for n in range(5)])
+    write = ArchiveFiles.write
+    monkeypatch.setattr(ArchiveFiles, "write", lambda self, name, data: write(self, name, data[:-1]))
+    with pytest.raises(JournalCorrupt):
+        await archive_until(store, cold, 1_000)
+    assert (len(await in_database(store)), await store.features()) == (5, set())
+
+
+async def test_a_record_from_a_clock_in_the_future_does_not_block_its_shard(store, cold):
+    future_us = int(datetime(2999, 1, 1, tzinfo=UTC).timestamp() * 1e6)
+    await store.append([some_append(0, stream="pool/b", time_us=future_us), some_append(0), some_append(1)])
+    await store.append([some_append(1, stream="pool/b", time_us=future_us)])
+    assert (await archive_journal(store, to=cold, older_than=AGE)).records == 3
+
+
+async def test_mistakes_leave_the_journal_unchanged(store, cold, tmp_path):
+    await store.append([some_append(n) for n in range(5)])
+    (tmp_path / "file").touch()
+    with pytest.raises(ConfigurationError, match="26 hours"):
+        await archive_journal(store, to=cold, older_than=timedelta(hours=26))
+    with pytest.raises(ConfigurationError, match="--to"):
+        await archive_journal(store, older_than=AGE)
+    with pytest.raises(JournalUnavailable, match="file"):
+        await archive_journal(store, to=tmp_path / "file", older_than=AGE)
+    assert (await archive_journal(store, to=cold, older_than=AGE, dry_run=True)).records == 5
+    assert (await archive_until(store, cold, 50)).records == 0
+    assert (len(await in_database(store)), await store.features(), cold.exists()) == (5, set(), False)
+
+
+async def test_a_moved_archive_is_used_by_open_stores_once_it_is_complete(url, cold, tmp_path, small_segments):
+    await fill_last_year(url)
+    await archive(url, cold)
+    moved = shutil.copytree(cold, tmp_path / "new place")
+    with pytest.raises(ConfigurationError, match="move-archive"):
+        await archive(url, moved)
+    segment_files(moved)[-1].unlink()
+    async with opened(url) as operator, opened(url) as node:
+        await node.read_stream(f"{JAR}/a", after=0, limit=1)
+        with pytest.raises(JournalCorrupt, match=segment_files(cold)[-1].name):
+            await move_archive(operator, moved)
+        shutil.copytree(cold, moved, dirs_exist_ok=True)
+        await move_archive(operator, moved)
+        shutil.rmtree(cold)
+        assert len(await everything(node)) == 30
+
+
+async def test_one_process_can_read_the_archive_from_another_path(tmp_path, cold, monkeypatch):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url)
+    monkeypatch.chdir(tmp_path)
+    assert (await archive(url, "cold/")).location == str(cold)
+    monkeypatch.setenv("ACTORKIT_ARCHIVE", str(cold.rename(tmp_path / "mounted")))
+    async with opened(url) as store:
+        assert len(await everything(store)) == 30
+
+
+async def test_a_process_without_the_extra_is_told_to_install_it(tmp_path, cold, monkeypatch):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url)
+    await archive(url, cold)
+    monkeypatch.setitem(sys.modules, "zstandard", None)
+    async with opened(url) as store:
+        with pytest.raises(JournalUnavailable, match=r"actorkit\[archive\]"):
+            await everything(store)
+
+
+@pytest.mark.slow
+def test_a_program_without_an_archive_imports_none_of_its_packages():
+    program = "import sys, actorkit.cli.main; assert not {'obstore', 'zstandard'} & set(sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
