@@ -7,7 +7,7 @@ and delayed as a user's are, and each is recorded: afterwards a checker can say 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, overload
 
@@ -18,6 +18,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.schedules import SchedulePlan
 from actorkit.testing.checkers import History, Model, Recorder, check_linearizable, render
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.faults import Fault, FaultPlan, swarm
@@ -223,6 +224,7 @@ class SimulatedClusters:
         plan: FaultPlan | None = None,
         swarm_s: float = 0.0,
         dependencies: Sequence[Override] = (),
+        schedules: Mapping[str, SchedulePlan] | None = None,
     ) -> SimulatedCluster:
         """A cluster whose nodes are up.
 
@@ -233,7 +235,10 @@ class SimulatedClusters:
         if world.nodes:
             raise RuntimeError("a test has one simulated cluster: give it as many nodes as you need")
         world.add_nodes(
-            nodes, NodeSettings(entities=entities, shards=shards, system=settings, dependencies=dependencies)
+            nodes,
+            NodeSettings(
+                entities=entities, shards=shards, system=settings, dependencies=dependencies, schedules=schedules
+            ),
         )
         for each in world.nodes:
             each.start()

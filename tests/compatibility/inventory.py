@@ -39,6 +39,7 @@ PUBLIC_MODULES = (
     "actorkit.journal.urls",
     "actorkit.journal.settings",
     "actorkit.journal.sqlite",
+    "actorkit.limits",
     "actorkit.log_writer",
     "actorkit.logs",
     "actorkit.operations",

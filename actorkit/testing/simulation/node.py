@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -12,6 +12,7 @@ from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
+from actorkit.schedules import SchedulePlan
 from actorkit.testing.simulation.clients import Door
 from actorkit.testing.simulation.network import Network
 from actorkit.testing.simulation.process import MachineClock, Process
@@ -40,6 +41,7 @@ class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
     restart_s: tuple[float, float] = (0.05, 1.0)
     """The time after which a process that has ended by itself is started again by whatever watches over it."""
     dependencies: Sequence[Override] = ()
+    schedules: Mapping[str, SchedulePlan] | None = None
 
 
 class _System(ActorSystem):
@@ -102,6 +104,7 @@ class Node:
                     shards=settings.shards,
                     entities=settings.entities,
                     dependencies=settings.dependencies,
+                    schedules=settings.schedules,
                     listen=self.address,
                     **deprecated,
                     transport=SimulatedTransport(self._loop, self._network, self.address),
