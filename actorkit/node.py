@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Self, TypeVar, cast, overload
+from typing import Any, Literal, Self, TypeVar, cast, overload
 
 import structlog
 
@@ -32,8 +32,9 @@ from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus
 from actorkit.journal.standby import StandbyStore, StandbyWatch
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
+from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.draining import drained
-from actorkit.operations.port import OperationsPort
+from actorkit.operations.port import Handler, OperationsPort
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.actor import PersistentActor
@@ -133,6 +134,8 @@ class ActorSystem:
         operations: The `host:port` of the HTTP server for health checks, metrics and inspection, such as
             `127.0.0.1:9180`. Defaults to the environment variable `ACTORKIT_OPERATIONS`. If that is unset, or the value
             is empty, there is no server. If the port is taken, a free one is used and advertised.
+        console: Whether the operations port serves the web console at `/console`: `"on"`, `"read-only"` or `"off"`.
+            Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`.
         settings: Limits and timeouts.
         clock: Replaces the system clock, for tests.
         randomness: Replaces the random source, for tests.
@@ -160,6 +163,7 @@ class ActorSystem:
         tls: TlsContexts | None = None,
         labels: dict[str, str] | None = None,
         operations: str | None = None,
+        console: Literal["on", "read-only", "off"] | None = None,
         settings: SystemSettings = SystemSettings(),  # noqa: B008 - frozen
         clock: Clock | None = None,
         randomness: Randomness | None = None,
@@ -181,6 +185,15 @@ class ActorSystem:
         self._tls = tls
         self._labels = {} if labels is None else labels
         self._operations = os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations
+        self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
+        if self._console not in ("on", "read-only", "off"):
+            raise ConfigurationError(
+                f"console= or ACTORKIT_CONSOLE is {self._console!r}. Use 'on', 'read-only' or 'off'."
+            )
+        self.console_url = ""
+        """The address of this node's web console once it has started; empty if it serves none."""
+        self.projection_engines: list[Any] = []
+        """The SQLAlchemy engines of the `Projections` that are open on this node. For advanced use."""
         self._transport = transport
         self._on_fatal = on_fatal
         self._name = name
@@ -282,10 +295,12 @@ class ActorSystem:
         if self._schedules is not None:
             labels = {**labels, LABEL: self._schedules.label}
         if self._operations:
-            port = OperationsPort(self)
+            port = OperationsPort(self, None if self._console == "off" else self._make_console)
             opened.push_async_callback(port.close)
             with _listening(self._operations, "operations"):
                 labels = {**labels, "operations": await port.open(self._operations)}
+            if self._console != "off":
+                self.console_url = f"http://{labels['operations']}/console"
         with _listening(clustering.remoting.listens, "other nodes"):
             await clustering.listen(owns=self._owns, client=self._client, labels=labels, fatal=self._fail)
         opened.push_async_callback(clustering.remoting.stop)
@@ -322,7 +337,12 @@ class ActorSystem:
             self.region.begin_task(declaring, "actorkit.schedules")
         self._stage = ""
         if port is not None:
-            port.node_is_started = True
+            port.node_started()
+
+    def _make_console(self, activity: ActivityRecorder) -> Handler:
+        from actorkit.console.embedded import console_of
+
+        return console_of(self, activity, read_only=self._console == "read-only").handle
 
     def _published(self) -> list[type[Any]]:
         """The classes whose published values are there from the start."""

@@ -3,33 +3,29 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from datetime import UTC, datetime, timedelta
-from inspect import isclass
+from datetime import datetime
 from typing import Any
 
 import click
 import msgspec
 
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.changes import Change, changes
-from actorkit.cli.modules import import_user_module
+from actorkit.cli.modules import import_entity_class
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Store
-from actorkit.persistence.actor import PersistentActor
+from actorkit.journal.protocols import Store, StoredForms
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
 from actorkit.persistence.known_forms import modules_of
-from actorkit.sharding.region import declared_types
+from actorkit.queries.changes import Change, changes
+from actorkit.queries.entities import entity_ids, version_at
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
 
 __all__ = ["entities", "history"]
 
-_IDS_AT_ONCE = 10_000
 _EVENTS_AT_ONCE = 1_000
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @click.command()
@@ -43,11 +39,11 @@ def entities(type: str, as_json: bool, journal: str) -> None:
     """
 
     async def show(store: Store) -> None:
-        last, shown = "", printable_json if as_json else printable
-        while streams := await store.streams(type, after=last, limit=_IDS_AT_ONCE):
-            click.echo("\n".join(shown(stream.partition("/")[2]) for stream in streams))
-            last = streams[-1]
-        if not last:
+        has_any, shown = False, printable_json if as_json else printable
+        async for ids in entity_ids(store, type):
+            click.echo("\n".join(map(shown, ids)))
+            has_any = True
+        if not has_any:
             raise click.ClickException(
                 f"The journal has no entity of type {type!r}. Run `actorkit journal stats` to list the types."
             )
@@ -112,22 +108,11 @@ def history(entity: str, at: str | None, only_changes: bool | None, as_json: boo
     with_journal(journal, show)
 
 
-def _class_of(type: str, forms: Any) -> EntityType | None:
-    """The class of an entity type, if it can be imported; else says on stderr why not."""
-    why = "the entity class is defined in a script. Move the class to an importable module"
-    for module in modules_of(type, forms):
-        try:
-            members = vars(import_user_module(module)).values()
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
-            why = f"the entity class is in {module}, which cannot be imported from here: {error!r}"
-            continue
-        # The module's own class comes first, since other imported modules may use the same type name.
-        found = (each.entity_type for each in members if isclass(each) and issubclass(each, PersistentActor))
-        own = (each for each in found if each is not None and (each.name, each.cls.__module__) == (type, module))
-        if (declared := next(own, None) or declared_types(()).get(type)) is not None:
-            return declared
-        why = f"{module} no longer defines the entity class"
-    click.echo(printable(f"Showing the events without states, because {why}."), err=True)
+def _class_of(type: str, forms: StoredForms) -> EntityType | None:
+    found = import_entity_class(type, forms)
+    if not isinstance(found, str):
+        return found
+    click.echo(printable(f"Showing the events without states, because {found}."), err=True)
     return None
 
 
@@ -141,16 +126,7 @@ async def _version_at(store: Store, entity: str, at: str) -> int:
         raise click.UsageError(
             f"--at must be a version, such as 12, or a time, such as 2026-01-31T12:00, not {at!r}."
         ) from None
-    time_us = ((time if time.tzinfo else time.replace(tzinfo=UTC)) - _EPOCH) // timedelta(microseconds=1)
-    low, high = 0, 1
-    # Times never decrease, so it is found by halving.
-    while (event := await store.read_stream(entity, after=high - 1, limit=1)) and event[0].time_us <= time_us:
-        low, high = high, high * 2
-    while high - low > 1:
-        middle = (low + high) // 2
-        event = await store.read_stream(entity, after=middle - 1, limit=1)
-        low, high = (middle, high) if event and event[0].time_us <= time_us else (low, middle)
-    return low
+    return await version_at(store, entity, time)
 
 
 def _of_a_run(name: str, value: Any) -> Any:

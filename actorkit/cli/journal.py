@@ -9,7 +9,9 @@ from typing import TypeVar
 
 import click
 
+from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import (
+    as_json,
     migrate_sqlite,
     print_table,
     progress_shown,
@@ -244,7 +246,8 @@ def drop_snapshots(url: str, type: str) -> None:
 
 @journal.command()
 @only_journal_url
-def forms(url: str) -> None:
+@as_json
+def forms(url: str, as_json: bool) -> None:
     """List the recorded event schemas.
 
     When a program starts, its classes are checked against these schemas. A name that starts with a dot and has version
@@ -252,10 +255,15 @@ def forms(url: str) -> None:
     """
 
     async def read(store: Store) -> None:
-        table = table_of("type", "event", "version", "fields", "release")
-        for type, event, version, form, release in sorted((await store.read_forms()).forms):
-            if event != MODULE:
-                table.add_row(type, event, str(version), described(form), str(release))
+        columns = "type", "event", "version", "fields", "release"
+        stored = sorted((await store.read_forms()).forms)
+        rows = [(*each[:3], described(each.form), each.release) for each in stored if each.event != MODULE]
+        if as_json:
+            click.echo(printable_json([dict(zip(columns, row, strict=True)) for row in rows]))
+            return
+        table = table_of(*columns)
+        for row in rows:
+            table.add_row(*map(str, row))
         print_table(table)
 
     with_journal(url, read)

@@ -10,6 +10,7 @@ import click
 from actorkit import __version__
 from actorkit._util.terminal import printable
 from actorkit.cli._compat import drain, members, shards
+from actorkit.cli.console import console
 from actorkit.cli.demo import demo
 from actorkit.cli.entities import entities, history
 from actorkit.cli.journal import journal
@@ -57,6 +58,7 @@ def main() -> None:
 for command in (
     node,
     demo,
+    console,
     members,
     shards,
     drain,

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
 
 import click
-import msgspec
 
-from actorkit.cli.opened import journal_option, print_table, shown_time, table_of, with_journal
-from actorkit.journal.protocols import RefusedCall, Store
-from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.records import decode_outcome, decode_stored_call
+from actorkit._util.terminal import printable_json
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.journal.protocols import Store
+from actorkit.queries.messages import RejectedMessage, rejected_messages
 
 __all__ = ["messages"]
 
-_PAGE = 1_000
 _CELL_MAX_CHARS = 2_000
 _ids = click.argument("ids", type=int, nargs=-1)
 _every = click.option("--all", "every", is_flag=True, help="Select all rejected messages.")
@@ -31,13 +28,18 @@ def messages() -> None:
 
 @messages.command("list")
 @journal_option
-def list_messages(journal: str) -> None:
+@as_json
+def list_messages(journal: str, as_json: bool) -> None:
     """List the rejected messages, oldest first."""
 
     async def read(store: Store) -> None:
+        found = [message async for message in rejected_messages(store)]
+        if as_json:
+            click.echo(printable_json(found))
+            return
         table = table_of("id", "time", "from", "to", "call", "rejection")
-        for refused in await _refused(store):
-            table.add_row(*_described(refused))
+        for message in found:
+            table.add_row(*_described(message))
         print_table(table)
 
     with_journal(journal, read)
@@ -71,7 +73,7 @@ def _for_each(
         raise click.UsageError("Give either message ids or --all. `actorkit messages list` shows the ids.")
 
     async def work(store: Store) -> None:
-        wanted = [refused.id for refused in await _refused(store)] if every else list(ids)
+        wanted = [message.id async for message in rejected_messages(store)] if every else list(ids)
         unknown = [id for id in wanted if not await act(store, id)]
         click.echo(f"{len(wanted) - len(unknown)} {done}")
         if unknown:
@@ -83,26 +85,12 @@ def _for_each(
     with_journal(journal, work)
 
 
-async def _refused(store: Store) -> list[RefusedCall]:
-    found: list[RefusedCall] = []
-    while page := await store.read_refused(after=found[-1].id if found else 0, limit=_PAGE):
-        found += page
-    return found
-
-
-def _described(refused: RefusedCall) -> Sequence[str]:
-    call, refusal = decode_stored_call(refused.call), decode_outcome(refused.refusal).rejection()
-    what = f"{call.handler}({_arguments(call.arguments)})"
-    why = "" if refusal is None else f"{refusal.code}: {refusal.reason}".removesuffix(": ")
-    return str(refused.id), shown_time(refused.time_us), *map(_shortened, (refused.sender, refused.target, what, why))
-
-
-def _arguments(encoded: bytes) -> str:
-    try:
-        arguments: dict[str, Any] = msgspec.msgpack.decode(encoded)
-        return ", ".join(f"{name}={value!r}" for name, value in arguments.items())
-    except (*UNDECODABLE, TypeError):
-        return f"{len(encoded):,} bytes"
+def _described(message: RejectedMessage) -> Sequence[str]:
+    given = message.arguments
+    arguments = given if isinstance(given, str) else ", ".join(f"{name}={value!r}" for name, value in given.items())
+    what, why = f"{message.command}({arguments})", f"{message.code}: {message.reason}".removesuffix(": ")
+    time = f"{message.time:%Y-%m-%d %H:%M:%S}Z"
+    return str(message.id), time, *map(_shortened, (message.sender, message.target, what, why))
 
 
 def _shortened(text: str) -> str:

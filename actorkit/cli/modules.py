@@ -6,11 +6,18 @@ import os
 import sys
 from importlib import import_module
 from importlib.util import module_from_spec, spec_from_file_location
+from inspect import isclass
 from pathlib import Path
 from types import ModuleType
 from typing import Final
 
-__all__ = ["import_demo", "import_user_module"]
+from actorkit.journal.protocols import StoredForms
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.known_forms import modules_of
+from actorkit.sharding.region import declared_types
+
+__all__ = ["import_demo", "import_entity_class", "import_user_module"]
 
 _DEMO: Final = "examples.capacity_service"
 _PACKAGE: Final = Path(__file__).parent.parent
@@ -25,6 +32,24 @@ def import_user_module(name: str) -> ModuleType:
     if (directory := os.getcwd()) not in sys.path:
         sys.path.insert(0, directory)
     return import_module(name)
+
+
+def import_entity_class(type: str, forms: StoredForms) -> EntityType | str:
+    """Imports the class of an entity type from the module that the journal names. Returns it, or why that failed."""
+    why = "the entity class is defined in a script. Move the class to an importable module"
+    for module in modules_of(type, forms):
+        try:
+            members = vars(import_user_module(module)).values()
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
+            why = f"the entity class is in {module}, which cannot be imported from here: {error!r}"
+            continue
+        # The module's own class comes first, since other imported modules may use the same type name.
+        found = (each.entity_type for each in members if isclass(each) and issubclass(each, PersistentActor))
+        own = (each for each in found if each is not None and (each.name, each.cls.__module__) == (type, module))
+        if (declared := next(own, None) or declared_types(()).get(type)) is not None:
+            return declared
+        why = f"{module} no longer defines the entity class"
+    return why
 
 
 def import_demo(module: str) -> ModuleType:

@@ -25,7 +25,7 @@ from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.history import RunHistory
 
-__all__ = ["node"]
+__all__ = ["import_modules", "node"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -60,6 +60,12 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     "An empty value turns it off.",
 )
 @_option(
+    "--console",
+    type=click.Choice(("on", "read-only", "off")),
+    default="on",
+    help="Whether the operations port serves the web console at /console.",
+)
+@_option(
     "--leave-delay-s",
     type=click.FloatRange(0, 3600),
     default=0.0,
@@ -81,11 +87,16 @@ def node(modules: tuple[str, ...], schedules: str | None, leave_delay_s: float, 
         raise click.BadParameter("Give a number of seconds.", param_hint="--leave-delay-s")
     # Before the imports, so that a module may configure structlog in its own way.
     logs.configure(json=not os.isatty(2), level=log_level)
-    for module in modules:
-        _import(_module_name(module))
+    import_modules(modules)
     plans = None if schedules is None else _schedules(schedules)
     types = _entity_types(modules)
     run(_serve(ActorSystem(schedules=plans, **options), types, leave_delay_s))
+
+
+def import_modules(modules: tuple[str, ...]) -> None:
+    """Imports the modules that a user has named. Raises ``click.ClickException``."""
+    for module in modules:
+        _import(_module_name(module))
 
 
 def _module_name(given: str) -> str:
@@ -172,7 +183,7 @@ async def _serve(system: ActorSystem, types: list[str], leave_delay_s: float) ->
     except asyncio.CancelledError:
         return
     try:
-        _log.info("node.started", name=system.node.name, types=types)
+        _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
         with suppress(OSError):  # a closed pipe is no reason to stop
             click.echo(printable(f"{system.node.name} runs {', '.join(types)}"))
         await stopping.wait()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable
 
 import aiohttp
 import click
@@ -17,8 +16,8 @@ from rich.table import Table
 from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, tables_console, with_journal
 from actorkit.journal.protocols import Store
-from actorkit.operations.access import operator_token
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
+from actorkit.queries.cluster import drain_node, operations_session
 
 __all__ = ["drain", "members", "shards", "top"]
 
@@ -101,20 +100,7 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
         if node not in found:
             others = f"The running nodes are {', '.join(sorted(found))}." if found else "No node is running."
             raise click.ClickException(f"There is no node named {node!r}. {others}")
-        if not found[node].operations:
-            raise click.ClickException(f"Node {node} has no operations port. {_START_IT}, or send it SIGTERM.")
-        async with _session(store) as session:
-            try:
-                async with session.post(f"http://{found[node].operations}/cluster/drain") as response:
-                    if response.status != 200:
-                        raise click.ClickException(
-                            f"Node {node} responded with status {response.status}: {await response.text()}"
-                        )
-            except (aiohttp.ClientError, TimeoutError) as error:
-                raise click.ClickException(
-                    f"Cannot reach node {node} at {found[node].operations}: {error}. Check the address, or send the "
-                    "node SIGTERM."
-                ) from error
+        await drain_node(store, found[node])
         click.echo(f"{node} is leaving")
         until_s = time.monotonic() + within_s
         while wait:
@@ -137,24 +123,28 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
 @click.option(
     "--every-s", type=click.FloatRange(0.5), default=2.0, show_default=True, help="Seconds between refreshes."
 )
-def top(journal: str, once: bool, every_s: float) -> None:
+@as_json
+def top(journal: str, once: bool, every_s: float, as_json: bool) -> None:
     """Show the live activity of each node.
 
     The table shows active entities, commands and queries per second, queued appends, workflow runs and memory use.
+    With --json, each refresh prints one line.
     """
 
     async def watch(store: Store) -> None:
-        async with _session(store) as session:
+        async with operations_session(store, _ANSWER_S) as session:
             before, looked_s = await _look(store, session), time.monotonic()
             with Live(console=tables_console(), auto_refresh=False) as live:
                 while True:
                     await asyncio.sleep(every_s)
                     now, now_s = await _look(store, session), time.monotonic()
-                    table = _table(before, now, now_s - looked_s)
-                    if live.console.is_terminal:
-                        live.update(table, refresh=True)
+                    loads = _loads(before, now, now_s - looked_s)
+                    if as_json:
+                        click.echo(printable_json(loads))
+                    elif live.console.is_terminal:
+                        live.update(_table(loads, now), refresh=True)
                     else:
-                        live.console.print(table)
+                        live.console.print(_table(loads, now))
                     before, looked_s = now, now_s
                     if once:
                         return
@@ -191,35 +181,45 @@ async def _metrics(session: aiohttp.ClientSession, member: MemberView) -> dict[s
     return read
 
 
-def _table(before: _Look, now: _Look, between_s: float) -> Table:
+class _Load(msgspec.Struct, frozen=True):
+    """One node's row of ``top``. The figures are ``None`` if its metrics cannot be read."""
+
+    name: str
+    status: str
+    entities: float | None = None
+    commands_per_s: float | None = None
+    queries_per_s: float | None = None
+    rejected_per_s: float | None = None
+    appends_waiting: float | None = None
+    runs: float | None = None
+    memory_mb: float | None = None
+
+
+def _loads(before: _Look, now: _Look, between_s: float) -> list[_Load]:
+    loads: list[_Load] = []
+    for incarnation, (member, read) in now.items():
+        if not read:
+            loads.append(_Load(member.name, member.status))
+            continue
+        earlier = before.get(incarnation, (member, {}))[1]
+        counters = (f"actorkit_entity_{name}_total" for name in ("commands", "queries", "rejected"))
+        commands, queries, rejected = (
+            max(0.0, read[name] - earlier.get(name, read[name])) / between_s for name in counters
+        )
+        waiting, runs = read["actorkit_journal_queue"], read["actorkit_runs_under_way"]
+        memory_mb = read.get("process_resident_memory_bytes", 0) / 1e6
+        figures = read["actorkit_entities"], commands, queries, rejected, waiting, runs, memory_mb
+        loads.append(_Load(member.name, member.status, *figures))
+    return loads
+
+
+def _table(loads: list[_Load], now: _Look) -> Table:
     table = table_of(
         "name", "status", "entities", "commands/s", "queries/s", "rejected/s", "appends waiting", "runs", "MB"
     )
-    for incarnation, (member, read) in now.items():
-        earlier = before.get(incarnation, (member, {}))[1]
-        if not read:
-            table.add_row(
-                member.name, member.status, f"(No operations port. {_START_IT})" if not member.operations else ""
-            )
-            continue
-
-        def rates(
-            names: Iterable[str], read: dict[str, float] = read, earlier: dict[str, float] = earlier
-        ) -> list[str]:
-            return [f"{max(0.0, read[name] - earlier.get(name, read[name])) / between_s:,.0f}" for name in names]
-
-        table.add_row(
-            member.name,
-            member.status,
-            f"{read['actorkit_entities']:,.0f}",
-            *rates(f"actorkit_entity_{name}_total" for name in ("commands", "queries", "rejected")),
-            f"{read['actorkit_journal_queue']:,.0f}",
-            f"{read['actorkit_runs_under_way']:,.0f}",
-            f"{read.get('process_resident_memory_bytes', 0) / 1e6:,.0f}",
-        )
+    for load, (member, _) in zip(loads, now.values(), strict=True):
+        if load.entities is None:
+            table.add_row(load.name, load.status, "" if member.operations else f"(No operations port. {_START_IT})")
+        else:
+            table.add_row(load.name, load.status, *(f"{each:,.0f}" for each in msgspec.structs.astuple(load)[2:]))
     return table
-
-
-def _session(store: Store) -> aiohttp.ClientSession:
-    headers = {"Authorization": f"Bearer {operator_token(store.secret)}"}
-    return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=_ANSWER_S))

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Literal
 
 import click
 from prometheus_client import start_http_server
 
 from actorkit import logs
-from actorkit._util.terminal import printable
+from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_user_module
-from actorkit.cli.opened import journal_option, print_table, progress_shown, store_of, table_of
+from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
 from actorkit.errors import ActorkitError
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
@@ -149,31 +149,23 @@ def wait(name: str, version: int | None, database: str, journal: str) -> None:
 
 @projection.command("list")
 @_database
-def list_projections(database: str) -> None:
+@as_json
+def list_projections(database: str, as_json: bool) -> None:
     """List projections with their state and dead letters."""
 
     async def show(engine: Any, kept: Any) -> None:
-        import sqlalchemy as sa
+        from actorkit.queries import projections
 
-        state, letter, cursor = kept.STATE, kept.LETTER, kept.CURSOR
-        async with engine.connect() as db:
-            states = (await db.execute(sa.select(state).order_by(state.c.name, state.c.version))).all()
-            aside = sa.select(letter.c.name, letter.c.version, sa.func.count()).where(letter.c.state.in_(kept.WAITING))
-            letters = {
-                tuple(row[:2]): row[2] for row in await db.execute(aside.group_by(letter.c.name, letter.c.version))
-            }
-            taken = sa.select(cursor.c.name, cursor.c.version, sa.func.sum(cursor.c.position))
-            positions = {
-                tuple(row[:2]): row[2] for row in await db.execute(taken.group_by(cursor.c.name, cursor.c.version))
-            }
+        rows = await projections.list_projections(engine)
+        if as_json:
+            click.echo(printable_json(rows))
+            return
         table = table_of("projection", "version", "state", "shown", "records processed", "dead letters")
-        for row in states:
-            done, count = positions.get((row.name, row.version), 0), letters.get((row.name, row.version), 0)
-            shown = "yes" if row.shown and row.tables else ""
-            now = "stopped" if kept.Followed.parse(row.journal).stopped else row.state
-            table.add_row(row.name, str(row.version), now, shown, f"{int(done):,}", str(count))
+        for row in rows:
+            shown = "yes" if row.shown else ""
+            table.add_row(row.name, str(row.version), row.state, shown, f"{row.position:,}", str(row.dead_letters))
         print_table(table)
-        for row in states:
+        for row in rows:
             if row.problem:
                 click.echo(printable(f"{row.name} {row.version}: {row.problem}."))
 
@@ -194,14 +186,15 @@ async def _version_of(engine: Any, kept: Any, name: str, version: int | None) ->
     return version or max(found)
 
 
-async def _set(engine: Any, kept: Any, name: str, version: int | None, **values: Any) -> int:
-    """Changes what is kept of a projection, and returns its version."""
-    import sqlalchemy as sa
+def _set_paused(database: str, name: str, version: int | None, *, paused: bool) -> None:
+    async def work(engine: Any, kept: Any) -> None:
+        from actorkit.queries.projections import set_paused
 
-    table, found = kept.STATE, await _version_of(engine, kept, name, version)
-    async with engine.begin() as db:
-        await db.execute(sa.update(table).where(table.c.name == name, table.c.version == found).values(**values))
-    return found
+        found = await _version_of(engine, kept, name, version)
+        await set_paused(engine, name, found, paused=paused)
+        click.echo(f"{name} {found} will {'pause' if paused else 'resume'} within a second.")
+
+    _with_database(database, work)
 
 
 async def _state_of(engine: Any, kept: Any, name: str, version: int | None) -> Any:
@@ -218,11 +211,7 @@ async def _state_of(engine: Any, kept: Any, name: str, version: int | None) -> A
 @_database
 def pause(name: str, version: int | None, database: str) -> None:
     """Pause a projection until it is resumed."""
-
-    async def work(engine: Any, kept: Any) -> None:
-        click.echo(f"{name} {await _set(engine, kept, name, version, state='paused')} will pause within a second.")
-
-    _with_database(database, work)
+    _set_paused(database, name, version, paused=True)
 
 
 @projection.command()
@@ -231,16 +220,7 @@ def pause(name: str, version: int | None, database: str) -> None:
 @_database
 def resume(name: str, version: int | None, database: str) -> None:
     """Resume a paused projection."""
-
-    async def work(engine: Any, kept: Any) -> None:
-        state = await _state_of(engine, kept, name, version)
-        if kept.Followed.parse(state.journal).stopped:
-            raise click.ClickException(printable(f"{name} {state.version} is stopped: {state.problem}."))
-        # What no release takes any more is forgotten, and those that run say again what they take.
-        found = await _set(engine, kept, name, version, state="filling", events=[])
-        click.echo(f"{name} {found} will resume within a second.")
-
-    _with_database(database, work)
+    _set_paused(database, name, version, paused=False)
 
 
 @projection.command()
@@ -407,18 +387,21 @@ def letters() -> None:
 
 @letters.command("list")
 @_database
-def list_letters(database: str) -> None:
+@as_json
+def list_letters(database: str, as_json: bool) -> None:
     """List the dead letters, oldest first."""
 
     async def show(engine: Any, kept: Any) -> None:
-        import sqlalchemy as sa
+        from actorkit.queries.projections import dead_letters
 
+        found = await dead_letters(engine)
+        if as_json:
+            click.echo(printable_json(found))
+            return
         table = table_of("id", "projection", "entity", "event", "state", "error")
-        async with engine.connect() as db:
-            for row in await db.execute(sa.select(kept.LETTER).order_by(kept.LETTER.c.id)):
-                event = f"{row.sequence} {row.event}"
-                stream = row.stream.decode()
-                table.add_row(str(row.id), f"{row.name} {row.version}", stream, event, row.state, row.error)
+        for each in found:
+            projection, event = f"{each.projection} {each.version}", f"{each.sequence} {each.event}"
+            table.add_row(str(each.id), projection, each.entity, event, each.state, each.error)
         print_table(table)
 
     _with_database(database, show)
@@ -427,37 +410,36 @@ def list_letters(database: str) -> None:
 @letters.command()
 @click.argument("id", type=int)
 @_database
-def show(id: int, database: str) -> None:
+@as_json
+def show(id: int, database: str, as_json: bool) -> None:
     """Show a dead letter's event and traceback."""
 
     async def work(engine: Any, kept: Any) -> None:
-        import msgspec
-        import sqlalchemy as sa
+        from actorkit.queries.projections import dead_letters
 
-        async with engine.connect() as db:
-            row = (await db.execute(sa.select(kept.LETTER).where(kept.LETTER.c.id == id))).first()
-        if row is None:
+        letter = next((each for each in await dead_letters(engine, after=id - 1, limit=1) if each.id == id), None)
+        if letter is None:
             raise click.ClickException(
                 f"There is no dead letter with id {id}. `actorkit dead-letters list` shows the ids."
             )
-        stream = printable(row.stream.decode())
-        click.echo(f"{stream}, event {row.sequence}: {row.event}, version {row.event_version}, {row.state}")
-        click.echo(printable(f"{msgspec.msgpack.decode(row.payload)}\n{row.trace}", keep_newlines=True))
+        if as_json:
+            click.echo(printable_json(letter))
+            return
+        event = f"event {letter.sequence}: {letter.event}, version {letter.event_version}"
+        click.echo(printable(f"{letter.entity}, {event}, {letter.state}"))
+        click.echo(printable(f"{letter.fields}\n{letter.trace}", keep_newlines=True))
 
     _with_database(database, work)
 
 
-def _tell(database: str, ids: tuple[int, ...], every: bool, state: str, done: str) -> None:
+def _tell(database: str, ids: tuple[int, ...], every: bool, state: Literal["retry", "drop"], done: str) -> None:
     if bool(ids) == every:
         raise click.UsageError("Give either dead letter ids or --all. `actorkit dead-letters list` shows the ids.")
 
     async def work(engine: Any, kept: Any) -> None:
-        import sqlalchemy as sa
+        from actorkit.queries.projections import resolve_dead_letters
 
-        letter = kept.LETTER
-        changed = sa.update(letter).where(letter.c.state == "parked").values(state=state)
-        async with engine.begin() as db:
-            count = (await db.execute(changed if every else changed.where(letter.c.id.in_(ids)))).rowcount
+        count = await resolve_dead_letters(engine, None if every else ids, state)
         if not count:
             raise click.ClickException(
                 "No waiting dead letter matches. `actorkit dead-letters list` shows the ids and states."

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import click
 import msgspec
@@ -16,21 +15,20 @@ from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
 from actorkit.cli.options import Duration
-from actorkit.errors import ConfigurationError, Rejected
+from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
+from actorkit.queries import run_actions
+from actorkit.queries.run_actions import Action
+from actorkit.queries.runs import RunFilter, matching_runs
 from actorkit.workflow.history import Phase
-from actorkit.workflow.listing import PHASES, ListedRun, RunListing
+from actorkit.workflow.listing import PHASES, ListedRun
 
 __all__ = ["runs"]
 
 _SHOWN_MAX: Final = 1_000
-_CALLS_AT_ONCE: Final = 100
 _OLDER_MAX_H: Final = 24 * 365 * 50
-
-_Action: TypeAlias = Callable[[ActorSystem, PersistenceId], Awaitable[Sequence[str]]]
-"""Acts on one run, and returns lines to print about it."""
 
 _names = click.argument("names", metavar="[RUN]...", nargs=-1)
 
@@ -39,14 +37,7 @@ class _Filter(NamedTuple):
     """The options of the group."""
 
     journal: str
-    workflow: str | None
-    phases: tuple[str, ...]
-    step: str | None
-    older_h: float | None
-
-    @property
-    def is_set(self) -> bool:
-        return bool(self.phases) or any(each is not None for each in (self.workflow, self.step, self.older_h))
+    runs: RunFilter
 
 
 @click.group("runs", invoke_without_command=True)
@@ -88,7 +79,9 @@ def runs(
             raise click.UsageError("--older is the former spelling of --older-than. Give only --older-than.")
         older = older_than / timedelta(hours=1)
     phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
-    wanted = context.obj = _Filter(journal, workflow, phases, step, older)
+    before = None if older is None else datetime.now(UTC) - timedelta(hours=older)
+    wanted = RunFilter(workflow=workflow, phases=phases, step=step, started_before=before)
+    context.obj = _Filter(journal, wanted)
     if context.invoked_subcommand is None:
         with_journal(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
 
@@ -98,13 +91,7 @@ def runs(
 @click.pass_obj
 def retry_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
     """Retry held runs, as in `actorkit runs --held retry`."""
-
-    async def retry(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
-        await _open_phase(system, pid)
-        await system.runner.tell(pid, "go_on")
-        return ()
-
-    _act_on(wanted, names, retry, "queued for retry")
+    _act_on(wanted, names, run_actions.retry, "queued for retry")
 
 
 @runs.command("cancel")
@@ -112,19 +99,7 @@ def retry_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
 @click.pass_obj
 def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
     """Cancel runs and compensate their steps."""
-
-    async def cancel(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
-        phase = await _open_phase(system, pid)
-        await system.runner.tell(pid, "cancel")
-        if phase == Phase.HELD:
-            hint = (
-                "is held, so it will be cancelled once its code is fixed. To end it now without compensation, use "
-                "`terminate`."
-            )
-            click.echo(printable(f"{pid} {hint}"), err=True)
-        return ()
-
-    _act_on(wanted, names, cancel, "cancelled")
+    _act_on(wanted, names, run_actions.cancel, "cancelled", notes_to_stderr=True)
 
 
 @runs.command("terminate")
@@ -136,11 +111,7 @@ def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None
 
     Lists the compensations that were not run. A run that has any ends in the phase "stuck".
     """
-
-    async def terminate(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
-        return [f"not compensated: {each}" for each in await system.runner.terminate(pid, reason)]
-
-    _act_on(wanted, names, terminate, "terminated")
+    _act_on(wanted, names, partial(run_actions.terminate, reason=reason), "terminated")
 
 
 @runs.command("rewind")
@@ -159,11 +130,7 @@ def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool)
 
     The recorded outcomes from that step on are dropped and listed, and the run continues with the current code.
     """
-
-    async def rewind(system: ActorSystem, pid: PersistenceId) -> Sequence[str]:
-        return [f"dropped {each}" for each in await system.runner.rewind(pid, step, force=force)]
-
-    _act_on(wanted, names, rewind, "rewound")
+    _act_on(wanted, names, partial(run_actions.rewind, step=step, force=force), "rewound")
 
 
 async def _count(as_json: bool, store: Store) -> None:
@@ -178,7 +145,7 @@ async def _count(as_json: bool, store: Store) -> None:
     print_table(table)
 
 
-async def _list(wanted: _Filter, as_json: bool, store: Store) -> None:
+async def _list(wanted: RunFilter, as_json: bool, store: Store) -> None:
     if as_json:
         click.echo("[", nl=False)
         separator = ""
@@ -197,41 +164,36 @@ async def _list(wanted: _Filter, as_json: bool, store: Store) -> None:
     print_table(table)
 
 
-async def _matching(wanted: _Filter, store: Store) -> AsyncIterator[ListedRun]:
-    before = None if wanted.older_h is None else datetime.now(UTC) - timedelta(hours=wanted.older_h)
+async def _matching(wanted: RunFilter, store: Store) -> AsyncIterator[ListedRun]:
     workflows = sorted({workflow for workflow, _ in await store.count_runs()})
     if wanted.workflow is not None and wanted.workflow not in workflows:
         known = ", ".join(workflows) or "none"
         raise click.ClickException(printable(f"Workflow {wanted.workflow!r} has no runs. Workflows with runs: {known}"))
-    for workflow in workflows if wanted.workflow is None else [wanted.workflow]:
-        listing = RunListing(store, workflow, phase=wanted.phases or None, step=wanted.step, started_before=before)
-        async for run in listing:
-            yield run
+    async for run in matching_runs(store, wanted):
+        yield run
 
 
-def _act_on(wanted: _Filter, names: tuple[str, ...], action: _Action, done: str) -> None:
+def _act_on(
+    wanted: _Filter, names: tuple[str, ...], action: Action, done: str, *, notes_to_stderr: bool = False
+) -> None:
     """Acts on the named runs or on the matching ones. Exits with status 1 and lists the runs for which that failed."""
-    if bool(names) == wanted.is_set:
+    if bool(names) == wanted.runs.is_set:
         raise click.UsageError(
             "Either name runs, such as transfer/t-17, or select them with options, as in `actorkit runs --held retry`."
         )
     named = [_pid_of(name) for name in dict.fromkeys(names)]
 
     async def work(store: Store) -> None:
-        pids = named or [PersistenceId(run.workflow, run.id) async for run in _matching(wanted, store)]
+        pids = named or [PersistenceId(run.workflow, run.id) async for run in _matching(wanted.runs, store)]
         failures: list[str] = []
         # The log lines of this short-lived node are of no interest.
         logs.configure(level="ERROR")
         async with ActorSystem(wanted.journal, owns=False) as system:
-            for begin in range(0, len(pids), _CALLS_AT_ONCE):
-                batch = pids[begin : begin + _CALLS_AT_ONCE]
-                answers = await asyncio.gather(*(action(system, pid) for pid in batch), return_exceptions=True)
-                for pid, answer in zip(batch, answers, strict=True):
-                    if isinstance(answer, BaseException):
-                        failures.append(printable(f"{pid}: {answer}"))
-                        continue
-                    for line in answer:
-                        click.echo(printable(f"{pid}: {line}"))
+            async for outcome in run_actions.act_on(system.runner, pids, action):
+                if outcome.error:
+                    failures.append(printable(f"{outcome.run}: {outcome.error}"))
+                for note in outcome.notes:
+                    click.echo(printable(f"{outcome.run}: {note}"), err=notes_to_stderr)
         click.echo(f"{len(pids) - len(failures)} {done}")
         if failures:
             raise click.ClickException("\n".join(["The command failed for these runs:", *failures]))
@@ -247,11 +209,3 @@ def _pid_of(name: str) -> PersistenceId:
         return PersistenceId.checked(workflow, id)
     except ConfigurationError as error:
         raise click.UsageError(printable(f"{name!r:.100} is not a run name. {error}")) from error
-
-
-async def _open_phase(system: ActorSystem, pid: PersistenceId) -> str:
-    """The phase of a run. Raises ``Rejected`` if it has ended or does not exist."""
-    phase: str = (await system.runner.tell(pid, "status")).phase
-    if phase not in (Phase.RUNNING, Phase.WAITING, Phase.HELD):
-        raise Rejected(f"The run has already finished (phase: {phase})." if phase else "There is no run of this id.")
-    return phase

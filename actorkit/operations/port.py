@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 import structlog
@@ -20,6 +20,7 @@ from actorkit.cluster.member import Member
 from actorkit.errors import ActorkitError
 from actorkit.journal.protocols import Store
 from actorkit.operations.access import is_foreign_page, is_local, is_token, operator_token
+from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.draining import end_process
 from actorkit.operations.members import members_of, shards_of
 from actorkit.operations.metrics import Measured, NodeMetrics
@@ -28,7 +29,7 @@ from actorkit.persistence.history import read_history
 from actorkit.problems import Problem
 from actorkit.remoting.security import host_and_port
 
-__all__ = ["Operated", "OperationsPort"]
+__all__ = ["Handler", "Operated", "OperationsPort", "listen_on"]
 
 _log = structlog.get_logger("actorkit.operations")
 
@@ -37,6 +38,9 @@ _SHUTDOWN_S: Final = 1.0
 _IDLE_MAX_S: Final = 75.0
 _OPEN: Final = "/health/"
 _LIVE: Final = "/health/live"
+_CONSOLE: Final = "/console"
+
+Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Operated(Measured, Protocol):
@@ -58,10 +62,13 @@ class Operated(Measured, Protocol):
 class OperationsPort:
     """The port of one node, from ``open`` to ``close``."""
 
-    def __init__(self, node: Operated) -> None:
-        """Called by the task that starts the node, once its store is open."""
-        self.node_is_started = False
-        """False while the port is to answer that the node is starting."""
+    def __init__(self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None) -> None:
+        """Called by the task that starts the node, once its store is open. ``console`` is called at the first request
+        for the web console, which does its own access checks."""
+        self._node_is_started = False
+        self._activity = ActivityRecorder(node)
+        self._make_console = console
+        self._console: Handler | None = None
         self._node = node
         self._token = operator_token(node.store.secret)
         self._draining: asyncio.Task[None] | None = None
@@ -77,6 +84,9 @@ class OperationsPort:
         app.router.add_post("/cluster/drain", self._drain)
         app.router.add_get("/entities/{type}", self._entities)
         app.router.add_get("/entities/{type}/{id:.+}", self._history)
+        app.router.add_get("/cluster/activity", self._samples)
+        if console is not None:
+            app.router.add_route("*", _CONSOLE + "{page:(/.*)?}", self._console_page)
         self._runner = web.AppRunner(app, access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S)
 
     async def open(self, address: str) -> str:
@@ -84,32 +94,27 @@ class OperationsPort:
 
         Raises ``ConfigurationError`` for what is no address, ``OSError`` where it cannot be had.
         """
-        host, port = host_and_port(address)
-        await self._runner.setup()
-        try:
-            await web.TCPSite(self._runner, host, port).start()
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE or not port:
-                raise
-            await web.TCPSite(self._runner, host, 0).start()
-        bound_host, bound_port = self._runner.addresses[0][:2]
-        bound = f"[{bound_host}]:{bound_port}" if ":" in bound_host else f"{bound_host}:{bound_port}"
+        bound = await listen_on(self._runner, address)
         _log.info("operations.listening", address=bound)
         return bound
 
+    def node_started(self) -> None:
+        """Until this call, the port answers that the node is starting."""
+        self._node_is_started = True
+        self._activity.start()
+
     async def close(self) -> None:
+        self._activity.stop()
         await self._runner.cleanup()
 
     # --------------------------------------------------------------------------------------------------------- checks
 
     @web.middleware
-    async def _check(
-        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-    ) -> web.StreamResponse:
+    async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
-            if not request.path.startswith(_OPEN):
+            if not request.path.startswith(_OPEN) and request.match_info.handler != self._console_page:
                 self._admit(request)
-            if not self.node_is_started and request.path != _LIVE:
+            if not self._node_is_started and request.path != _LIVE:
                 raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             return await handler(request)
         except web.HTTPException as error:
@@ -157,6 +162,17 @@ class OperationsPort:
     async def _shards(self, _: web.Request) -> web.Response:
         return _json(await shards_of(self._node.store))
 
+    async def _samples(self, request: web.Request) -> web.Response:
+        """The node's recent activity, for the consoles of other processes."""
+        after = request.query.get("after", "0")
+        return _json(self._activity.after(int(after[:18]) if after.isascii() and after.isdigit() else 0))
+
+    async def _console_page(self, request: web.Request) -> web.StreamResponse:
+        if self._console is None:
+            assert self._make_console is not None
+            self._console = self._make_console(self._activity)
+        return await self._console(request)
+
     async def _entities(self, request: web.Request) -> web.Response:
         type, after = request.match_info["type"], request.query.get("after", "")
         streams = await self._node.store.streams(type, after=f"{type}/{after}" if after else "", limit=_PAGE)
@@ -176,6 +192,20 @@ class OperationsPort:
         if self._draining is None:
             self._draining = asyncio.create_task(end_process(self._node.leave, self._owner))
         return _json({"status": "leaving"})
+
+
+async def listen_on(runner: web.AppRunner, address: str) -> str:
+    """Serves an application at ``host:port``, or on a free port if that one is taken. Returns the address in use."""
+    host, port = host_and_port(address)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, host, port).start()
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE or not port:
+            raise
+        await web.TCPSite(runner, host, 0).start()
+    bound_host, bound_port = runner.addresses[0][:2]
+    return f"{_bracketed(bound_host)}:{bound_port}"
 
 
 def _bracketed(host: str) -> str:

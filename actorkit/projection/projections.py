@@ -94,6 +94,8 @@ class Projections:
             raise ConfigurationError("two of these projections have the same name: give one another by name=...")
         self._outputs = dict(zip(projections, outputs, strict=True))
         self._tasks: list[asyncio.Task[None]] = []
+        self._shown_in: list[Any] = getattr(events, "projection_engines", [])
+        """The databases that the node's console shows."""
 
     async def __aenter__(self) -> Self:
         """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away, and
@@ -113,6 +115,7 @@ class Projections:
             raise
         with detached():
             self._tasks = [asyncio.create_task(each.run()) for each in self._projectors.values()]
+        self._shown_in.append(self.engine)
         return self
 
     async def _prepare(self) -> None:
@@ -131,6 +134,7 @@ class Projections:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._shown_in.remove(self.engine)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

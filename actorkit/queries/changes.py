@@ -1,4 +1,4 @@
-"""Compares two states, as plain values, for ``actorkit history``. The result is as large as the change. No I/O."""
+"""Compares two states, as plain values. The result is as large as the change. No I/O."""
 
 from __future__ import annotations
 

@@ -89,9 +89,13 @@ async def workflow_names(store: Store) -> set[str]:
 
 
 async def count_entities(store: Store) -> list[EntityTypeCount]:
-    """Counts the entities of each type. Workflow runs are left out."""
+    """Counts the entities of each type. Workflow runs, schedules and limits are left out."""
     workflows, counts = await workflow_names(store), await browser_of(store).count_streams()
-    return [EntityTypeCount(type, count) for type, count in sorted(counts.items()) if type not in workflows]
+    return [
+        EntityTypeCount(type, count)
+        for type, count in sorted(counts.items())
+        if type not in workflows and not type.startswith("actorkit.")
+    ]
 
 
 async def entity_ids(store: Store, type: str) -> AsyncIterator[list[str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from datetime import datetime
 from typing import Any, Final, Literal
 
@@ -46,7 +46,7 @@ class PendingCall(msgspec.Struct, frozen=True):
     arguments: Any
 
 
-async def rejected_messages(store: Store, *, after: int = 0, page: int = _PAGE) -> AsyncIterator[RejectedMessage]:
+async def rejected_messages(store: Store, *, after: int = 0, page: int = _PAGE) -> AsyncGenerator[RejectedMessage]:
     """Yields the rejected messages with an id above ``after``, oldest first. Reads ``page`` of them at a time."""
     while found := await store.read_refused(after=after, limit=page):
         for refused in found:

@@ -13,6 +13,7 @@ import msgspec
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.encoding import Encoding, check_size
+from actorkit.persistence.models import validated
 from actorkit.workflow.history import GIVEN_MAX_BYTES
 from actorkit.workflow.records import Phase
 from actorkit.workflow.runner import Runner
@@ -43,7 +44,7 @@ async def act_on(
 
     async def act(pid: PersistenceId) -> Sequence[str]:
         if phases and (phase := await _phase(runner, pid)) not in phases:
-            raise Rejected(f"Run {pid} is now {phase}, so it no longer matches the filter and was left alone.")
+            raise Rejected(f"The run is now {phase}, so it no longer matches the filter and was left alone.")
         return await action(runner, pid)
 
     for begin in range(0, len(runs), _CALLS_AT_ONCE):
@@ -67,7 +68,7 @@ async def cancel(runner: Runner, pid: PersistenceId) -> Sequence[str]:
     phase = await _open_phase(runner, pid)
     await runner.tell(pid, "cancel")
     if phase == Phase.HELD:
-        return ["is held, so it is cancelled once its code is fixed; `terminate` ends it without compensation"]
+        return ["The run is held, so it will be cancelled once its code is fixed. To end it now, use `terminate`."]
     return ()
 
 
@@ -94,7 +95,9 @@ def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
     """
     cls = _signal_class(name, workflow)
     try:
-        value, _ = Encoding(cls, f"{name} cannot be a signal").store(msgspec.json.decode(json, type=cls), name)
+        value, _ = Encoding(cls, f"{name} cannot be a signal").store(
+            msgspec.json.decode(json, type=cls, dec_hook=validated), name
+        )
         check_size(name, value, GIVEN_MAX_BYTES)
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
         raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None
@@ -119,11 +122,11 @@ def _signal_class(name: str, workflow: Any) -> type:
 async def _phase(runner: Runner, pid: PersistenceId) -> str:
     phase: str = (await runner.tell(pid, "status")).phase
     if not phase:
-        raise Rejected(f"Run {pid} does not exist.")
+        raise Rejected("There is no run of this id.")
     return phase
 
 
 async def _open_phase(runner: Runner, pid: PersistenceId) -> str:
     if (phase := await _phase(runner, pid)) not in _OPEN:
-        raise Rejected(f"Run {pid} has already finished: it is {phase}.")
+        raise Rejected(f"The run has already finished (phase: {phase}).")
     return phase

@@ -12,10 +12,11 @@ from actorkit.errors import ConfigurationError, EventError
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
+from actorkit.persistence.models import validated
 from actorkit.queries.fields import FieldChange, field_changes
 from actorkit.queries.replaying import Replayer
 
-__all__ = ["EDITS_MAX", "Edit", "WhatIf", "event_of", "what_if"]
+__all__ = ["EDITS_MAX", "Edit", "WhatIf", "check_edits", "what_if"]
 
 EDITS_MAX: Final = 20
 _PAGE_EVENTS: Final = 2_500
@@ -44,14 +45,14 @@ class WhatIf(msgspec.Struct, frozen=True):
     failed_version: int = 0
 
 
-def event_of(entity_type: EntityType, edit: Edit) -> Any:
+def _event_of(entity_type: EntityType, edit: Edit) -> Any:
     """The event that an edit adds. Raises ``ConfigurationError`` for an unknown event or invalid fields."""
     cls = entity_type.codec.by_name.get(edit.event)
     if cls is None:
         known = ", ".join(sorted(entity_type.codec.by_name))
         raise ConfigurationError(f"{entity_type.name} has no event {edit.event!r}. Its events are {known}.")
     try:
-        event = msgspec.json.decode(edit.fields, type=cls)
+        event = msgspec.json.decode(edit.fields, type=cls, dec_hook=validated)
         given = msgspec.json.decode(edit.fields)
         names = {*cls.__struct_encode_fields__, cls.__struct_config__.tag_field}
         if isinstance(given, dict) and (unknown := {*plain(given)} - names):
@@ -70,10 +71,10 @@ async def what_if(
     Commands do not run again, so later events stay as they were decided. Raises ``ConfigurationError`` for an invalid
     edit, and ``EventError`` if the real history cannot be replayed.
     """
-    _check(edits, version)
+    check_edits(entity_type, edits, version)
     # At one version, the stored event is dropped or changed before others are inserted after it.
     ordered = sorted(edits, key=lambda edit: (edit.version, edit.op == "insert"))
-    events = [None if edit.op == "drop" else event_of(entity_type, edit) for edit in ordered]
+    events = [None if edit.op == "drop" else _event_of(entity_type, edit) for edit in ordered]
     real = plain(await replayer.state_at(entity_type, entity, version))
     done = _kept_before(ordered[0]) if ordered else version
     state = await replayer.state_at(entity_type, entity, done)
@@ -83,7 +84,7 @@ async def what_if(
             done = edit.version
             if event is not None:
                 try:
-                    entity_type.state.appliers[type(event)](state, event)
+                    entity_type.appliers[type(event)](state, event)
                 except Exception as error:  # noqa: BLE001 - the user's code meets an event that never happened
                     return WhatIf(None, [], f"The edited event {edit.event} raises {error!r}.", edit.version)
         await _replay(store, entity, entity_type, state, done, version)
@@ -93,7 +94,8 @@ async def what_if(
     return WhatIf(state, field_changes(real, plain(state), state))
 
 
-def _check(edits: Sequence[Edit], version: int) -> None:
+def check_edits(entity_type: EntityType, edits: Sequence[Edit], version: int) -> None:
+    """Raises ``ConfigurationError`` unless the edits apply to a history that ends at ``version``."""
     if len(edits) > EDITS_MAX:
         raise ConfigurationError(f"A what-if has at most {EDITS_MAX} edits. Remove one first.")
     replaced = [edit.version for edit in edits if edit.op != "insert"]
@@ -102,6 +104,8 @@ def _check(edits: Sequence[Edit], version: int) -> None:
     for edit in edits:
         if edit.version > version or _kept_before(edit) < 0:
             raise ConfigurationError(f"There is no event {edit.version}. Choose a version from 1 to {version}.")
+        if edit.op != "drop":
+            _event_of(entity_type, edit)
 
 
 def _kept_before(edit: Edit) -> int:

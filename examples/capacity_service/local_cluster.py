@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import socket
 from asyncio.subprocess import Process
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +19,7 @@ from examples.capacity_service.settings import Address
 __all__ = ["run_local_cluster"]
 
 _HOST = "127.0.0.1"
+_OPERATIONS = "127.0.0.1:9180"
 _PORT_MAX = 65_535
 
 
@@ -29,7 +31,17 @@ def _from_anywhere(journal: str) -> str:
     return f"sqlite:///{quote(str(Path.cwd()))}/{file}"
 
 
-def _things_to_try(program: Program, urls: list[str]) -> str:
+def _operations_address() -> Address:
+    """A free address for the nodes' operations port. The first node takes it, and the others choose their own."""
+    wanted = Address.parse(os.environ.get("ACTORKIT_OPERATIONS") or _OPERATIONS)
+    family = socket.AF_INET6 if ":" in wanted.host else socket.AF_INET
+    for port in (wanted.port, 0):
+        with suppress(OSError), socket.create_server((wanted.host, port), family=family) as probe:
+            return Address(wanted.host, probe.getsockname()[1])
+    return wanted  # the nodes report what is wrong with it
+
+
+def _things_to_try(program: Program, urls: list[str], operations: Address) -> str:
     post = "-H 'content-type: application/json' -d"
     return f"""\
 Starting {len(urls)} node{"s" * (len(urls) > 1)}; stop with Ctrl-C. Try in another terminal:
@@ -41,6 +53,8 @@ Starting {len(urls)} node{"s" * (len(urls) > 1)}; stop with Ctrl-C. Try in anoth
 Or replay 119,390 real hotel bookings, and end a node with kill -9 meanwhile:
 
   {program.hint("replay", "--url", ",".join(urls))}
+
+Watch it all in the web console: http://{operations}/console
 """
 
 
@@ -81,12 +95,17 @@ async def run_local_cluster(
     # The terminal is closed: the nodes, in sessions of their own, would not hear of it.
     loop.add_signal_handler(signal.SIGHUP, pass_on, signal.SIGTERM)
     addresses = [Address(_HOST, base_http + number) for number in range(nodes)]
-    say(_things_to_try(program, [f"http://{address}" for address in addresses]))
+    operations = _operations_address()
+    say(_things_to_try(program, [f"http://{address}" for address in addresses], operations))
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
         commands[name] = ["node", "--name", name, "--http", str(http)]
         # By the environment, since every user of the machine can read a password in a command line.
-        environment = {**os.environ, "ACTORKIT_JOURNAL": _from_anywhere(journal)}
+        environment = {
+            **os.environ,
+            "ACTORKIT_JOURNAL": _from_anywhere(journal),
+            "ACTORKIT_OPERATIONS": str(operations),
+        }
         arguments = list(commands[name])
         commands[name] += ["--journal", redact(_from_anywhere(journal))]
         # In a session of its own, so that Ctrl-C reaches it once, from here.

@@ -1,6 +1,6 @@
 """Options for the same thing have the same name in every command, and the former spellings still work."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import click
 import pytest
@@ -61,10 +61,12 @@ def test_a_journal_argument_can_be_given_as_an_option(name, rest):
 
 def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):
     seen = []
-    monkeypatch.setattr("actorkit.cli.runs.with_journal", lambda url, work: seen.append(work.args[0].older_h))
+    monkeypatch.setattr("actorkit.cli.runs.with_journal", lambda url, work: seen.append(work.args[0].started_before))
+    earliest = datetime.now(UTC) - timedelta(hours=1.5)
     for given in (["--older-than", "90m"], ["--older", "1.5"]):
         assert CliRunner().invoke(main, ["runs", "--journal", "x", *given]).exit_code == 0
-    assert seen == [1.5, 1.5]
+    assert len(seen) == 2
+    assert all(earliest <= before <= datetime.now(UTC) - timedelta(hours=1.5) for before in seen)
     assert CliRunner().invoke(main, ["runs", "--journal", "x", "--older", "1", "--older-than", "1h"]).exit_code == 2
 
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, logs
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.changes import changes
+from actorkit.queries.changes import changes
 from tests.test_cli import command as actorkit
 from tests.ticket_shop.shops import until
 

@@ -1,0 +1,143 @@
+"""``actorkit console``: the web console in a process of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, Final
+
+import click
+from aiohttp import web
+
+from actorkit import logs
+from actorkit._util.redaction import redact
+from actorkit._util.terminal import printable
+from actorkit.cli.modules import import_entity_class
+from actorkit.cli.node import import_modules
+from actorkit.cli.opened import journal_option, with_journal
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Store
+from actorkit.journal.standby import StandbyStore
+from actorkit.node import ActorSystem
+from actorkit.operations.members import living_members
+from actorkit.operations.port import listen_on
+from actorkit.persistence.declaration import EntityType
+from actorkit.queries.cluster import MemberWatch
+from actorkit.queries.entities import count_entities
+from actorkit.sharding.region import declared_types
+
+__all__ = ["console"]
+
+_SHUTDOWN_S: Final = 1.0
+
+
+@click.command()
+@journal_option
+@click.option(
+    "--app",
+    "modules",
+    metavar="MODULE",
+    multiple=True,
+    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names.",
+)
+@click.option(
+    "--database",
+    "databases",
+    metavar="URL",
+    multiple=True,
+    envvar="ACTORKIT_DATABASE",
+    show_envvar=True,
+    help="A database of projections. May be repeated.",
+)
+@click.option(
+    "--listen",
+    metavar="HOST:PORT",
+    default="127.0.0.1:9190",
+    show_default=True,
+    help="The console's address. If the port is taken, a free one is used. Other machines need the journal's token.",
+)
+@click.option("--read-only", is_flag=True, help="Turn off all actions.")
+def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], listen: str, read_only: bool) -> None:
+    """Serve the web console for a journal.
+
+    It works whether or not nodes are running. Each node also serves the console at /console on its operations port.
+    Actions need the token that `actorkit journal token` prints.
+    """
+    import_modules(modules)
+
+    async def serve(store: Store) -> None:
+        from actorkit.console.app import Console
+        from actorkit.console.source import Host
+
+        logs.configure(json=not os.isatty(2), level="WARNING")
+        classes = {} if modules else await _named_classes(store)
+        async with AsyncExitStack() as opened:
+            engines = [_engine(url) for url in databases]
+            for engine in engines:
+                opened.push_async_callback(engine.dispose)
+            is_standby = isinstance(store, StandbyStore) and store.read_only
+            host = Host(
+                name=redact(journal),
+                store=store,
+                entity_type=lambda name: classes.get(name) or declared_types(()).get(name),
+                members=_no_members if is_standby else MemberWatch(store).members,
+                client=lambda: _client(journal, store),
+                databases=lambda: engines,
+                read_only=read_only or is_standby,
+            )
+            app = web.Application()
+            app.router.add_get("/", _to_console)
+            app.router.add_route("*", "/{path:.+}", Console(host).handle)
+            runner = web.AppRunner(app, access_log=None, shutdown_timeout=_SHUTDOWN_S)
+            opened.push_async_callback(runner.cleanup)
+            stopped = asyncio.Event()
+            for number in (signal.SIGINT, signal.SIGTERM):
+                asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+            try:
+                address = await listen_on(runner, listen)
+            except OSError as error:
+                raise click.ClickException(f"Cannot listen on {listen}: {error}. Change --listen.") from error
+            click.echo(f"The console is at http://{address}/console. Stop it with Ctrl-C.")
+            await stopped.wait()
+
+    with_journal(journal, serve)
+
+
+async def _to_console(_: web.Request) -> web.Response:
+    raise web.HTTPSeeOther("/console")
+
+
+async def _no_members() -> list[Any]:
+    """Reading the members is a write, which a standby rejects."""
+    return []
+
+
+async def _named_classes(store: Store) -> dict[str, EntityType]:
+    forms, classes = await store.read_forms(), dict[str, EntityType]()
+    for each in await count_entities(store):
+        found = import_entity_class(each.type, forms)
+        if isinstance(found, str):
+            click.echo(printable(f"Showing {each.type} without states, because {found}."), err=True)
+        else:
+            classes[each.type] = found
+    return classes
+
+
+def _engine(url: str) -> Any:
+    try:
+        from actorkit.projection.engine import engine_of
+    except ModuleNotFoundError as error:
+        raise click.ClickException(f"--database needs {error.name}. Run: pip install 'actorkit[tables]'") from error
+    return engine_of(url)
+
+
+@asynccontextmanager
+async def _client(journal: str, store: Store) -> AsyncGenerator[ActorSystem]:
+    """Joins the cluster for one action, so that an idle console is no member."""
+    if not any(member.owns for member in await living_members(store)):
+        raise ConfigurationError("No node is running, so nothing was changed. Start a node, and try again.")
+    async with ActorSystem(journal, owns=False, operations="") as system:
+        yield system

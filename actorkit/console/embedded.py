@@ -1,0 +1,47 @@
+"""The console of a node, on its operations port."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import Any, Protocol
+
+from actorkit.cluster.member import Member
+from actorkit.console.app import Console
+from actorkit.console.source import Client, Host
+from actorkit.ids import NodeId
+from actorkit.journal.protocols import Store
+from actorkit.operations.activity import ActivityRecorder
+from actorkit.persistence.declaration import EntityType
+
+__all__ = ["console_of"]
+
+
+class Node(Client, Protocol):
+    """The parts of a started ``ActorSystem`` that its console needs."""
+
+    node: NodeId
+    store: Store
+    projection_engines: list[Any]
+
+    @property
+    def members(self) -> tuple[Member, ...]: ...
+
+    def entity_type(self, name: str) -> EntityType | None: ...
+
+
+def console_of(node: Node, activity: ActivityRecorder, *, read_only: bool) -> Console:
+    async def members() -> Sequence[Member]:
+        return node.members
+
+    host = Host(
+        name=f"Served by {node.node.name}",
+        store=node.store,
+        entity_type=node.entity_type,
+        members=members,
+        client=lambda: nullcontext(node),
+        databases=lambda: node.projection_engines,
+        samples=(node.node.incarnation, activity.after),
+        read_only=read_only,
+    )
+    return Console(host)

@@ -1,0 +1,138 @@
+"""One request as a page's handler sees it: checked parameters, the signed-in person, and ways to answer."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Final, Literal, NamedTuple
+from urllib.parse import unquote
+
+import structlog
+from aiohttp import web
+
+from actorkit import __version__
+from actorkit.console.access import Session, Signer
+from actorkit.console.rendering import templates, url
+from actorkit.console.source import Source
+from actorkit.errors import InvalidId
+from actorkit.ids import PersistenceId
+
+__all__ = ["Page", "PageError", "Route", "redirect"]
+
+_log = structlog.get_logger("actorkit.console")
+_NUMBER_MAX_DIGITS: Final = 18
+_LOGGED_AT_ONCE: Final = 100
+_NOTICES: Final = {
+    "retry": "The run is being retried.",
+    "signal": "The signal was sent.",
+    "cancel": "The run is being cancelled.",
+    "terminate": "The run was terminated.",
+    "rewind": "The run was rewound.",
+    "drain": "The node is handing over its shards, and will then exit.",
+    "retried": "The selected dead letters are being retried.",
+    "dropped": "The selected dead letters were dropped.",
+    "gone": "Some of the selected dead letters had already been retried or dropped. The others were handled.",
+    "pause": "Paused.",
+    "resume": "Resumed.",
+    "trigger": "An extra run was triggered.",
+}
+"""What a page says after an action, by its ``done`` parameter. A link cannot put its own text there."""
+
+
+class PageError(Exception):
+    """Ends a request with an error page."""
+
+    def __init__(self, status: int, title: str, detail: str) -> None:
+        super().__init__(status, title, detail)
+        self.status, self.title, self.detail = status, title, detail
+
+
+class Route(NamedTuple):
+    """A handler, and who may call it: anyone, a viewer, or a signed-in person with a CSRF token."""
+
+    method: Literal["GET", "POST"]
+    path: str
+    handler: Callable[[Page], Awaitable[web.Response]]
+    access: Literal["open", "view", "act"] = "view"
+
+
+def redirect(location: str) -> web.Response:
+    return web.Response(status=303, headers={"Location": location})
+
+
+@dataclass
+class Page:
+    request: web.Request
+    source: Source
+    signer: Signer
+    session: Session | None
+    may_view: bool
+    parameters: dict[str, list[str]]
+    """The query of a GET, or the form of a POST."""
+
+    @property
+    def actions_problem(self) -> str:
+        """Why nobody can act in this console; empty if signed-in people can."""
+        if self.source.host.read_only:
+            return "This console is read-only."
+        return "" if self.source.store.secret else "Actions need a token, and an in-memory journal has none."
+
+    @property
+    def csrf_token(self) -> str:
+        return "" if self.session is None else self.signer.csrf_token(self.session)
+
+    def text(self, name: str) -> str:
+        return self.parameters.get(name, [""])[0]
+
+    def texts(self, name: str) -> list[str]:
+        return [each for each in self.parameters.get(name, ()) if each]
+
+    def number(self, name: str) -> int | None:
+        return next(iter(self.numbers(name)), None)
+
+    def numbers(self, name: str) -> list[int]:
+        given = self.texts(name)
+        for each in given:
+            if not (each.isascii() and each.isdigit() and len(each) <= _NUMBER_MAX_DIGITS):
+                raise PageError(400, "Invalid parameter", f"{name} must be a whole number, not {each!r:.60}.")
+        return list(map(int, given))
+
+    def time(self, name: str) -> datetime | None:
+        if not (given := self.text(name).strip()):
+            return None
+        try:
+            time = datetime.fromisoformat(given)
+            return time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)
+        except (ValueError, OverflowError):
+            detail = f"{name} must be a time such as 2026-01-31T14:03, not {given!r:.60}."
+            raise PageError(400, "Invalid parameter", detail) from None
+
+    def names(self) -> list[PersistenceId]:
+        """The entities or runs in ``id``, and in ``ref``, which forms use because it is percent-encoded."""
+        try:
+            names = [*self.texts("id"), *map(unquote, self.texts("ref"))]
+            return [PersistenceId.checked(*PersistenceId.parse(name)) for name in dict.fromkeys(names)]
+        except InvalidId as error:
+            raise PageError(400, "Invalid id", str(error)) from None
+
+    def name(self) -> PersistenceId:
+        if len(names := self.names()) != 1:
+            raise PageError(400, "Invalid id", "This page needs one id, as in ?id=order/o-17.")
+        return names[0]
+
+    def log_action(self, action: str, targets: Sequence[object], **details: object) -> None:
+        """Logs who is about to do what. It is a warning, so that a raised log level does not hide it."""
+        assert self.session is not None
+        for begin in range(0, len(targets), _LOGGED_AT_ONCE):
+            some = [str(target) for target in targets[begin : begin + _LOGGED_AT_ONCE]]
+            who, address = self.session.name, self.request.remote
+            _log.warning("console.action", who=who, address=address, action=action, targets=some, **details)
+
+    def sign_in_url(self) -> str:
+        return url("/sign-in", next=self.request.raw_path if self.request.method != "POST" else None)
+
+    def render(self, template: str, /, status: int = 200, **values: Any) -> web.Response:
+        notice = _NOTICES.get(self.text("done"), "")
+        html = templates().get_template(template).render(page=self, notice=notice, release=__version__, **values)
+        return web.Response(status=status, text=html, content_type="text/html")

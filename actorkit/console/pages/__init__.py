@@ -1,0 +1,37 @@
+"""The console's pages, one module for each section. Each has a template of the same name."""
+
+from typing import Final
+
+from actorkit.console.pages import (
+    cluster,
+    dead_letters,
+    entities,
+    limits,
+    overview,
+    projections,
+    run_actions,
+    runs,
+    schedules,
+    search,
+    sign_in,
+    trace,
+    what_if,
+)
+
+__all__ = ["ROUTES"]
+
+ROUTES: Final = [
+    *overview.ROUTES,
+    *search.ROUTES,
+    *entities.ROUTES,
+    *what_if.ROUTES,
+    *trace.ROUTES,
+    *runs.ROUTES,
+    *run_actions.ROUTES,
+    *projections.ROUTES,
+    *schedules.ROUTES,
+    *limits.ROUTES,
+    *dead_letters.ROUTES,
+    *cluster.ROUTES,
+    *sign_in.ROUTES,
+]

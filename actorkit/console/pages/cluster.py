@@ -1,0 +1,72 @@
+"""The members of the cluster, the owners of its shards, and draining a node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from aiohttp import web
+
+from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.rendering import url
+from actorkit.operations.members import MemberView, members_of
+from actorkit.queries.cluster import drain_node
+
+__all__ = ["ROUTES"]
+
+_SHARDS_DRAWN_MAX: Final = 1_024
+_COLOURS: Final = 6
+
+
+async def cluster(page: Page) -> web.Response:
+    activity, shards = await page.source.activity.get(), await page.source.store.status()
+    nodes = sorted(activity.nodes.values(), key=lambda node: (not node.is_member, node.member.name))
+    owned = Counter(shard.owner for shard in shards)
+    owners = sorted(owner for owner in owned if owner)
+    return page.render(
+        "cluster.html",
+        nodes=nodes,
+        clients=sorted(member.node.name for member in await page.source.host.members() if member.client),
+        shards=shards[:_SHARDS_DRAWN_MAX],
+        total=len(shards),
+        records=sum(shard.head for shard in shards),
+        owned=owned,
+        colours={owner: place % _COLOURS + 1 for place, owner in enumerate(owners)},
+    )
+
+
+async def confirm_drain(page: Page) -> web.Response:
+    if page.actions_problem:
+        raise PageError(403, "Actions are turned off", page.actions_problem)
+    if page.session is None:
+        return redirect(page.sign_in_url())
+    member, members = await _member(page), await page.source.host.members()
+    others = sum(each.owns and each.reachable and each.node.incarnation != member.incarnation for each in members)
+    return page.render("drain.html", member=member, others=others)
+
+
+async def drain(page: Page) -> web.Response:
+    member = await _member(page)
+    page.log_action("node.drain", [member.name])
+    await drain_node(page.source.store, member)
+    own = page.source.host.samples
+    if own is not None and own[0] == member.incarnation:
+        # This process is about to exit, so it could not answer a redirect.
+        others = [each for each in members_of(await page.source.host.members()).members if each.name != member.name]
+        return page.render("drained.html", member=member, others=[each for each in others if each.operations])
+    return redirect(url("/cluster", done="drain"))
+
+
+async def _member(page: Page) -> MemberView:
+    """The form names an incarnation, so a node that has restarted since is not drained by mistake."""
+    for member in members_of(await page.source.host.members()).members:
+        if member.incarnation == page.text("node"):
+            return member
+    raise PageError(404, "That node is no longer a member", "It has left or restarted. Look at the cluster again.")
+
+
+ROUTES: Final = [
+    Route("GET", "/cluster", cluster),
+    Route("GET", "/cluster/drain", confirm_drain),
+    Route("POST", "/cluster/drain", drain, "act"),
+]

@@ -1,0 +1,106 @@
+"""The list of entities, and one entity with its state at any version."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from aiohttp import web
+
+from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.rendering import url
+from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
+from actorkit.persistence.history import plain
+from actorkit.queries.entities import Timeline, find_entities, read_timeline, timeline_event, version_at, workflow_names
+from actorkit.queries.messages import pending_calls
+
+__all__ = ["ROUTES"]
+
+_ROWS: Final = 50
+_EVENTS: Final = 20
+_LATER_EVENTS: Final = 2
+_PENDING_MAX: Final = 50
+
+
+async def entities(page: Page) -> web.Response:
+    types = await page.source.entity_counts.get()
+    type, text = page.text("type") or (types[0].type if types else ""), page.text("q")
+    rows = await find_entities(page.source.store, type, containing=text, after=page.text("after"), limit=_ROWS + 1)
+    following = url("/entities", type=type, q=text, after=rows[_ROWS - 1].id) if len(rows) > _ROWS else ""
+    return page.render("entities.html", types=types, type=type, text=text, rows=rows[:_ROWS], following=following)
+
+
+async def entity(page: Page) -> web.Response:
+    source, pid = page.source, page.name()
+    store, name, version = source.store, str(pid), page.number("version")
+    if pid.type in await workflow_names(store):
+        return redirect(url("/run", id=name))
+    if (time := page.time("at")) is not None:
+        return redirect(url("/entity", id=name, version=await version_at(store, name, time)))
+    if page.text("ref"):
+        return redirect(url("/entity", id=name, version=version))
+    newest, is_part = await version_at(store, name), page.text("part") == "state"
+    pending = [] if is_part else await pending_calls(store, name, limit=_PENDING_MAX)
+    if not newest and not pending and not is_part:
+        raise PageError(404, f"{name} has no events", "Ids are case-sensitive. Search for a part of the id instead.")
+    if version is not None and version > newest:
+        raise PageError(404, f"{name} has no version {version:,}", f"Its newest version is {newest:,}.")
+    version = newest if version is None else version
+    entity_type = source.host.entity_type(pid.type)
+    events = 1 if is_part else _EVENTS
+    timeline = await read_timeline(store, source.replayer, name, entity_type, version=version, events=events)
+    if page.text("format") == "json":
+        return _as_json(name, version, timeline)
+    path = _path(page)
+    values: dict[str, Any] = {
+        "pid": pid,
+        "name": name,
+        "version": version,
+        "newest": newest,
+        "timeline": timeline,
+        "has_class": entity_type is not None,
+        "path": path,
+        "state": None if timeline.state is None else _state_tree(page, name, version, timeline, path),
+    }
+    if is_part:
+        return page.render("entity_state.html", **values)
+    later = await store.read_stream(name, after=version, limit=_LATER_EVENTS)
+    later_events = [timeline_event(record, entity_type) for record in later]
+    return page.render("entity.html", later=later_events, pending=pending, most=_PENDING_MAX, step=_EVENTS, **values)
+
+
+def _path(page: Page) -> Path:
+    try:
+        return msgspec.json.decode(page.text("path") or "[]", type=tuple[str | int, ...])
+    except msgspec.MsgspecError:
+        raise PageError(400, "Invalid parameter", 'path must be a JSON array, such as ["rooms", 0].') from None
+
+
+def _state_tree(page: Page, name: str, version: int, timeline: Timeline, path: Path) -> Node:
+    def link(below: Path, offset: int) -> str:
+        whole = msgspec.json.encode(path + below).decode()
+        return url("/entity", id=name, version=version, path=whole, offset=offset or None)
+
+    try:
+        value = value_at(timeline.state, path)
+    except LookupError:
+        return Node("", "literal", f"There is no {path_text(path)} at this version.")
+    changes = (timeline.events[-1].changes or ()) if timeline.events else ()
+    # The index of a removed element now belongs to another one, so its list is marked instead.
+    paths = [each.path[:-1] if each.op == "remove" else each.path for each in changes]
+    changed = [each[len(path) :] for each in paths if each[: len(path)] == path]
+    return tree_of(value, changed, link=link, offset=page.number("offset") or 0)
+
+
+def _as_json(name: str, version: int, timeline: Timeline) -> web.Response:
+    event = timeline.events[-1] if timeline.events else None
+    shown = {
+        "entity": name,
+        "version": version,
+        "event": None if event is None else {"name": event.event, "time": event.time, "fields": event.fields},
+        "state": plain(timeline.state),
+    }
+    return web.Response(body=msgspec.json.format(msgspec.json.encode(shown)), content_type="application/json")
+
+
+ROUTES: Final = [Route("GET", "/entities", entities), Route("GET", "/entity", entity)]

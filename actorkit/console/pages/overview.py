@@ -1,0 +1,163 @@
+"""The overview: the cluster's load over the last minutes, and what needs a person."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from actorkit.console.charts import Chart, chart_of
+from actorkit.console.lag import Database
+from actorkit.console.page import Page, Route
+from actorkit.console.rendering import counted, duration, number, url
+from actorkit.limits import LimitStatus
+from actorkit.operations.activity import SAMPLE_S
+from actorkit.queries.cluster import NodeActivity, Point, percentile
+from actorkit.queries.runs import RunCount
+from actorkit.schedules import ScheduleStatus
+from actorkit.workflow.records import Phase
+
+__all__ = ["ROUTES"]
+
+_REJECTED_COUNTED_MAX: Final = 100
+_PERCENTILES: Final = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
+
+
+class Finding(NamedTuple):
+    """Something that needs a person."""
+
+    tone: str
+    title: str
+    detail: str
+    link: str
+
+
+async def overview(page: Page) -> web.Response:
+    source = page.source
+    activity, backlog = await source.activity.get(), await source.backlog.get()
+    counts, points = await source.run_counts.get(), activity.points()
+    nodes = [node for node in activity.nodes.values() if node.is_member]
+    rejected = len(await source.store.read_refused(after=0, limit=_REJECTED_COUNTED_MAX))
+    findings = [
+        *_of_nodes(nodes, points),
+        *_of_runs(counts),
+        *_of_messages(rejected, backlog.failing_channels),
+        *_of_projections(await source.projections.get()),
+        *_of_schedules(await source.schedules.get()),
+        *_of_limits(await source.limits.get()),
+    ]
+    phases: Counter[str] = Counter()
+    for count in counts:
+        phases[count.phase] += count.runs
+    is_current = any(node.newest for node in nodes)
+    last_minute = [point for point in points if is_current and point.slot > points[-1].slot - 60 // SAMPLE_S]
+    return page.render(
+        "overview.html",
+        nodes=nodes,
+        newest=last_minute[-1] if last_minute else None,
+        latency={name: percentile(last_minute, fraction) for name, fraction in _PERCENTILES.items()},
+        backlog=backlog,
+        phases=phases,
+        charts=_charts(points) if points else {},
+        findings=sorted(findings, key=lambda finding: finding.tone != "error"),
+        types=await source.entity_counts.get(),
+    )
+
+
+def _charts(points: Sequence[Point]) -> dict[str, Chart]:
+    def series(read: Callable[[Point], float | None]) -> dict[int, float]:
+        return {point.slot: value for point in points if (value := read(point)) is not None}
+
+    def latency(fraction: float) -> dict[int, float]:
+        return series(lambda point: percentile([point], fraction))
+
+    slots = [point.slot for point in points]
+    calls = {
+        "Commands": series(lambda point: point.commands_per_s),
+        "Queries": series(lambda point: point.queries_per_s),
+        "Rejected": series(lambda point: point.rejected_per_s),
+    }
+    waiting = {
+        "Appends": series(lambda point: point.waiting_appends),
+        "Remote calls": series(lambda point: point.waiting_calls),
+        "Deliveries": series(lambda point: point.deliveries),
+    }
+    latencies = {name: latency(fraction) for name, fraction in _PERCENTILES.items()}
+    return {
+        "Calls per second": chart_of(calls, number, slots=slots, least_top=2),
+        "Command latency": chart_of(latencies, duration, slots=slots, least_top=0.002),
+        "Backlog in the nodes": chart_of(waiting, number, slots=slots, least_top=2),
+    }
+
+
+def _of_nodes(nodes: Sequence[NodeActivity], points: Sequence[Point]) -> Iterator[Finding]:
+    if not nodes:
+        detail = "The journal can be read, but commands, messages and runs wait until a node starts."
+        yield Finding("warning", "No node is running", detail, url("/cluster"))
+    for node in nodes:
+        if node.member.status == "unreachable":
+            detail = "Its shards move to other nodes when its lease expires."
+            yield Finding("error", f"Node {node.member.name} is unreachable", detail, url("/cluster"))
+    if failures := sum(point.failures for point in points):
+        title = f"{counted(failures, 'handler or recovery', 'handlers or recoveries')} failed in the last 10 minutes"
+        yield Finding("warning", title, "The nodes' logs have the tracebacks.", url("/cluster"))
+
+
+def _of_runs(counts: Sequence[RunCount]) -> Iterator[Finding]:
+    advice: dict[str, str] = {
+        Phase.HELD: "The workflow's code failed. Fix it, then retry or rewind.",
+        Phase.STUCK: "A step was not compensated. Undo its effect by hand.",
+    }
+    for count in counts:
+        if count.phase in advice:
+            title = f"{counted(count.runs, f'{count.workflow} run')} {'is' if count.runs == 1 else 'are'} {count.phase}"
+            link = url("/runs", workflow=count.workflow, phase=count.phase, step=count.step)
+            tone = "error" if count.phase == Phase.STUCK else "warning"
+            yield Finding(tone, f"{title} at {count.step}" if count.step else title, advice[count.phase], link)
+
+
+def _of_messages(rejected: int, failing: int) -> Iterator[Finding]:
+    if rejected:
+        amount = "At least " * (rejected == _REJECTED_COUNTED_MAX) + counted(rejected, "message was", "messages were")
+        yield Finding("warning", f"{amount} rejected", "Retry or drop the dead letters.", url("/dead-letters"))
+    if failing:
+        title = f"{counted(failing, 'delivery is', 'deliveries are')} failing"
+        yield Finding("warning", title, "Later messages to the same receiver wait.", url("/dead-letters"))
+
+
+def _of_schedules(schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:
+    for each in schedules:
+        if each.problem:
+            yield Finding("warning", f"Schedule {each.id} starts no runs", each.problem, url("/schedules"))
+
+
+def _of_limits(limits: Sequence[LimitStatus]) -> Iterator[Finding]:
+    for each in limits:
+        if each.waiting and any(holder.phase == Phase.HELD for holder in each.holders):
+            title, detail = (
+                f"A held run has a permit of the limit {each.name}",
+                f"{counted(each.waiting, 'run')} waiting.",
+            )
+            yield Finding("warning", title, detail, url("/limit", name=each.name))
+
+
+def _of_projections(databases: Sequence[Database]) -> Iterator[Finding]:
+    link = url("/projections")
+    for database in databases:
+        if database.error:
+            yield Finding("error", f"The database {database.name} cannot be read", database.error, link)
+        for each in database.projections:
+            name = f"Projection {each.row.name}"
+            if each.status in ("stopped", "stalled", "paused"):
+                detail = each.problem or f"It is {counted(each.lag.records, 'record')} behind."
+                yield Finding(
+                    "error" if each.status == "stopped" else "warning", f"{name} is {each.status}", detail, link
+                )
+            if each.row.dead_letters:
+                title = f"{name} has {counted(each.row.dead_letters, 'dead letter')}"
+                yield Finding("warning", title, "Later events of the same entities wait.", url("/dead-letters"))
+
+
+ROUTES: Final = [Route("GET", "", overview)]

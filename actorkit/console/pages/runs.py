@@ -1,0 +1,112 @@
+"""The list of workflow runs with their counts, and the timeline of one run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from aiohttp import web
+
+from actorkit.console.page import Page, PageError, Route
+from actorkit.console.rendering import url
+from actorkit.queries.messages import pending_calls
+from actorkit.queries.run_timeline import read_run
+from actorkit.queries.runs import RunFilter, newest_runs
+from actorkit.queries.values import microseconds_of
+from actorkit.workflow.listing import PHASES
+
+__all__ = ["ROUTES", "filter_of", "query_of"]
+
+_ROWS: Final = 50
+_ENTRIES: Final = 200
+_PENDING_MAX: Final = 50
+
+
+def filter_of(page: Page) -> RunFilter:
+    phases = tuple(page.texts("phase"))
+    if unknown := set(phases).difference(PHASES):
+        raise PageError(400, "Invalid parameter", f"{min(unknown)!r:.40} is not a phase. Use {', '.join(PHASES)}.")
+    return RunFilter(
+        workflow=page.text("workflow") or None,
+        phases=phases,
+        step=page.text("step") or None,
+        id_contains=page.text("q"),
+        started_since=page.time("since"),
+        started_before=page.time("until"),
+    )
+
+
+def query_of(page: Page) -> dict[str, Any]:
+    """The filter's parameters, for links that keep it."""
+    return {"phase": page.texts("phase")} | {key: page.text(key) for key in ("workflow", "step", "q", "since", "until")}
+
+
+async def runs(page: Page) -> web.Response:
+    wanted, query, before_us = filter_of(page), query_of(page), page.number("before_us")
+    before = None if before_us is None else (before_us, page.text("before"))
+    rows = await newest_runs(page.source.store, wanted, limit=_ROWS + 1, before=before)
+    following = ""
+    if len(rows) > _ROWS:
+        last = rows[_ROWS - 1]
+        following = url(
+            "/runs", **query, before_us=microseconds_of(last.started_at), before=f"{last.workflow}/{last.id}"
+        )
+    counts = await page.source.run_counts.get()
+    by_workflow: dict[str, Counter[str]] = {}
+    for count in counts:
+        by_workflow.setdefault(count.workflow, Counter())[count.phase] += count.runs
+    steps = [
+        count
+        for count in counts
+        if count.step
+        and wanted.workflow in (None, count.workflow)
+        and count.phase in (wanted.phases or ("running", "waiting", "held"))
+    ]
+    return page.render(
+        "runs.html",
+        wanted=wanted,
+        query=query,
+        phases=PHASES,
+        by_workflow=by_workflow,
+        steps=sorted(steps, key=lambda count: -count.runs),
+        rows=rows[:_ROWS],
+        following=following,
+    )
+
+
+async def run(page: Page) -> web.Response:
+    store, pid, until = page.source.store, page.name(), page.number("until")
+    timeline = await read_run(store, str(pid), until=until)
+    if timeline is None:
+        detail = "It was never started, or its workflow's retention has removed it. Ids are case-sensitive."
+        raise PageError(404, f"There is no run {pid}", detail)
+    entries, offset = timeline.entries, page.number("offset")
+    # A long run opens at its end, where a problem usually is.
+    offset = max(len(entries) - _ENTRIES, 0) if offset is None else min(offset, len(entries) - 1)
+    started, is_open = entries[0].time, not timeline.state.is_over and until is None
+    ended = max(datetime.now(UTC), entries[-1].time) if is_open else entries[-1].time
+    shown = entries[offset : offset + _ENTRIES]
+    left = shown[0].since or shown[0].time
+    return page.render(
+        "run.html",
+        pid=pid,
+        name=str(pid),
+        until=until,
+        state=timeline.state,
+        is_open=is_open,
+        entries=shown,
+        total=len(entries),
+        offset=offset,
+        step=_ENTRIES,
+        first=entries[0],
+        last=entries[-1],
+        elapsed_s=(ended - started).total_seconds(),
+        left=left,
+        span_s=max((shown[-1].time - left).total_seconds(), 1e-6),
+        pending=await pending_calls(store, str(pid), limit=_PENDING_MAX) if is_open else [],
+        most=_PENDING_MAX,
+    )
+
+
+ROUTES: Final = [Route("GET", "/runs", runs), Route("GET", "/run", run)]

@@ -1,0 +1,66 @@
+"""Signing in with the journal's token, and out again."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import structlog
+from aiohttp import web
+
+from actorkit.console.access import SESSION_S
+from actorkit.console.page import Page, Route, redirect
+from actorkit.console.rendering import ROOT
+from actorkit.operations.access import is_token, operator_token
+
+__all__ = ["ROUTES"]
+
+_log = structlog.get_logger("actorkit.console")
+_NAME_MAX_CHARS: Final = 64
+
+
+async def form(page: Page) -> web.Response:
+    return page.render("sign_in.html", error="", next=_next(page))
+
+
+async def sign_in(page: Page) -> web.Response:
+    request, name = page.request, page.text("name").strip()
+    if not name or len(name) > _NAME_MAX_CHARS or not name.isprintable():
+        error = f"Enter a name of up to {_NAME_MAX_CHARS} characters."
+        return page.render("sign_in.html", status=400, error=error, next=_next(page))
+    if not is_token(f"Bearer {page.text('token')}", operator_token(page.source.store.secret)):
+        _log.warning("console.sign_in_failed", who=name, address=request.remote)
+        return page.render("sign_in.html", status=403, error="That is not this journal's token.", next=_next(page))
+    _log.info("console.signed_in", who=name, address=request.remote)
+    response = redirect(_next(page))
+    response.set_cookie(
+        page.signer.cookie_name,
+        page.signer.new_cookie(name, time.time()),
+        max_age=SESSION_S,
+        path=ROOT,
+        httponly=True,
+        # Not Strict: a link that was shared in a chat must open signed in.
+        samesite="Lax",
+        secure=request.secure or request.headers.get("Origin", "").startswith("https://"),
+    )
+    return response
+
+
+async def sign_out(page: Page) -> web.Response:
+    response = redirect(ROOT)
+    response.del_cookie(page.signer.cookie_name, path=ROOT)
+    return response
+
+
+def _next(page: Page) -> str:
+    """Where to go after signing in: always a page of this console."""
+    wanted = page.text("next")
+    is_ours = wanted.startswith((f"{ROOT}/", f"{ROOT}?")) and wanted.isascii() and wanted.isprintable()
+    return wanted if is_ours and not wanted.startswith(f"{ROOT}/sign-") else ROOT
+
+
+ROUTES: Final = [
+    Route("GET", "/sign-in", form, "open"),
+    Route("POST", "/sign-in", sign_in, "open"),
+    Route("POST", "/sign-out", sign_out, "open"),
+]

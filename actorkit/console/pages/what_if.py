@@ -1,0 +1,131 @@
+"""What if: an entity's state after dropping, changing or inserting events. The edits are part of the URL."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+from aiohttp import web
+
+from actorkit._util.terminal import printable_json
+from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.rendering import url
+from actorkit.console.tree import tree_of
+from actorkit.errors import ConfigurationError
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.history import plain
+from actorkit.queries.entities import TimelineEvent, timeline_event, version_at
+from actorkit.queries.what_if import Edit, check_edits, what_if
+
+__all__ = ["ROUTES"]
+
+_EVENTS: Final = 15
+_URL_MAX_CHARS: Final = 6_000
+"""aiohttp accepts request lines of up to 8,190 bytes, and the sign-in page wraps the URL in its own."""
+_EXAMPLES: Final[dict[Any, Any]] = {int: 0, float: 0.0, str: "", bool: False}
+
+
+async def show(page: Page) -> web.Response:
+    """``op`` and ``at`` open the form for a new edit. A POST adds that edit, and changes nothing on the server."""
+    source, pid = page.source, page.name()
+    store, name, entity_type = source.store, str(pid), source.host.entity_type(pid.type)
+    if entity_type is None:
+        detail = "A what-if replays the entity's code. Pass its module to `actorkit console --app`."
+        raise PageError(409, f"The class of {pid.type} is not available", detail)
+    if not (newest := await version_at(store, name)):
+        raise PageError(404, f"{name} has no events", "Ids are case-sensitive.")
+    edits, at, error = _edits(page), page.number("at"), ""
+    if at is None:
+        at = edits[-1].version if edits else newest
+    first = max(min(at - _EVENTS // 2, newest - _EVENTS), 0)
+    events = [timeline_event(each, entity_type) for each in await store.read_stream(name, after=first, limit=_EVENTS)]
+    draft = _draft(page, at, entity_type, events)
+    if page.request.method == "POST" and draft is not None:
+        try:
+            edits, draft = _with(edits, draft, entity_type, newest), None
+        except ConfigurationError as invalid:
+            error = str(invalid)
+        else:
+            if len(location := _url(name, edits)) <= _URL_MAX_CHARS:
+                return redirect(location)
+    result = await what_if(store, source.replayer, name, entity_type, edits, version=newest)
+
+    def without(edit: Edit) -> str:
+        return _url(name, [each for each in edits if each is not edit], at=at)
+
+    def dropping(version: int) -> str:
+        return _url(name, [*_without_replaced(edits, version), Edit("drop", version)])
+
+    def opening(op: str | None, version: int) -> str:
+        return _url(name, edits, op=op, at=version)
+
+    return page.render(
+        "what_if.html",
+        status=400 if error else 200,
+        pid=pid,
+        name=name,
+        newest=newest,
+        edits=edits,
+        encoded=_encoded(edits),
+        draft=draft,
+        error=error,
+        examples={event: _example(cls) for event, cls in sorted(entity_type.codec.by_name.items())},
+        events=events,
+        result=result,
+        state=None if result.state is None else tree_of(result.state, [each.path for each in result.differences]),
+        without=without,
+        dropping=dropping,
+        opening=opening,
+    )
+
+
+def _edits(page: Page) -> list[Edit]:
+    try:
+        return msgspec.json.decode(page.text("edits") or "[]", type=list[Edit])
+    except msgspec.MsgspecError as error:
+        raise PageError(400, "Invalid parameter", f"edits cannot be read: {error}.") from None
+
+
+def _draft(page: Page, at: int, entity_type: EntityType, events: Sequence[TimelineEvent]) -> Edit | None:
+    """The edit in the form: as it was sent, or else filled with the stored event."""
+    if page.text("op") not in ("change", "insert"):
+        return None
+    op = "change" if page.text("op") == "change" else "insert"
+    if page.request.method == "POST":
+        return Edit(op, at, page.text("event"), page.text("fields"))
+    stored = next((each for each in events if each.version == at and each.event in entity_type.codec.by_name), None)
+    if stored is not None:
+        return Edit(op, at, stored.event, _indented(stored.fields))
+    event = min(entity_type.codec.by_name)
+    return Edit(op, at, event, _example(entity_type.codec.by_name[event]))
+
+
+def _with(edits: Sequence[Edit], new: Edit, entity_type: EntityType, newest: int) -> list[Edit]:
+    others = edits if new.op == "insert" else _without_replaced(edits, new.version)
+    check_edits(entity_type, [*others, new], newest)
+    return [*others, msgspec.structs.replace(new, fields=msgspec.json.format(new.fields, indent=-1))]
+
+
+def _without_replaced(edits: Sequence[Edit], version: int) -> list[Edit]:
+    return [each for each in edits if each.op == "insert" or each.version != version]
+
+
+def _example(cls: type[msgspec.Struct]) -> str:
+    fields = msgspec.structs.fields(cls)
+    return _indented({each.encode_name: _EXAMPLES.get(each.type) for each in fields if each.required})
+
+
+def _indented(fields: Any) -> str:
+    return msgspec.json.format(printable_json(plain(fields)), indent=2)
+
+
+def _encoded(edits: Sequence[Edit]) -> str:
+    return printable_json(edits) if edits else ""
+
+
+def _url(name: str, edits: Sequence[Edit], *, op: str | None = None, at: int | None = None) -> str:
+    return url("/what-if", id=name, edits=_encoded(edits), op=op, at=at)
+
+
+ROUTES: Final = [Route("GET", "/what-if", show), Route("POST", "/what-if", show)]

@@ -1,0 +1,102 @@
+"""What a console is attached to, and the data that its pages share."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from actorkit.cluster.member import Member
+from actorkit.console.caching import Cached
+from actorkit.console.lag import LagWatch
+from actorkit.journal.browsing import browser_of
+from actorkit.journal.protocols import Store
+from actorkit.limits import list_limits
+from actorkit.operations.activity import Sample
+from actorkit.operations.members import members_of
+from actorkit.persistence.declaration import EntityType
+from actorkit.queries.cluster import ClusterActivity
+from actorkit.queries.entities import count_entities
+from actorkit.queries.replaying import Replayer
+from actorkit.queries.runs import count_runs
+from actorkit.schedules import list_schedules
+from actorkit.workflow.runner import Runner
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+__all__ = ["Client", "Host", "Source", "first_of"]
+
+T = TypeVar("T")
+
+_CHECKED_MAX: Final = 1_000
+"""The most schedules, and the most limits, that the overview checks for problems."""
+
+
+async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
+    """Takes up to ``most`` items, and closes the iterator."""
+    taken: list[T] = []
+    try:
+        async for item in items:
+            taken.append(item)
+            if len(taken) == most:
+                break
+    finally:
+        if isinstance(items, AsyncGenerator):
+            await items.aclose()
+    return taken
+
+
+class Client(Protocol):
+    """The parts of an ``ActorSystem`` that actions need."""
+
+    runner: Runner
+
+    def get(self, cls: Any, id: str) -> Any: ...
+
+
+@dataclass(frozen=True, kw_only=True)
+class Host:
+    """The process that serves a console: a node, or ``actorkit console``."""
+
+    name: str
+    store: Store
+    entity_type: Callable[[str], EntityType | None]
+    members: Callable[[], Awaitable[Sequence[Member]]]
+    client: Callable[[], AbstractAsyncContextManager[Client]]
+    """Opens a client of the cluster for one action. Raises ``ConfigurationError`` if no node runs."""
+    databases: Callable[[], Sequence[AsyncEngine]]
+    """The databases of projections."""
+    samples: tuple[str, Callable[[int], list[Sample]]] | None = None
+    """A node's incarnation, and the function that returns its own samples."""
+    read_only: bool = False
+
+
+class Source:
+    """The queries whose results all viewers share."""
+
+    def __init__(self, host: Host) -> None:
+        store = host.store
+        self.host = host
+        self.store = store
+        self.replayer = Replayer(store)
+        self._activity = ClusterActivity(store, host.samples)
+        self.activity = Cached(self._read_activity, reuse_max_s=2.0)
+        self.entity_counts = Cached(lambda: count_entities(store))
+        self.run_counts = Cached(lambda: count_runs(store))
+        self.backlog = Cached(lambda: browser_of(store).backlog(time.time_ns() // 1000))
+        self.schedules = Cached(lambda: first_of(list_schedules(store), _CHECKED_MAX))
+        self.limits = Cached(lambda: first_of(list_limits(store), _CHECKED_MAX), reuse_max_s=30.0)
+        self.projections = Cached(LagWatch(store, host.databases).read, reuse_max_s=10.0)
+
+    def changed(self) -> None:
+        """Drops the results that an action may have outdated."""
+        for cached in (self.activity, self.run_counts, self.backlog, self.schedules, self.limits, self.projections):
+            cached.clear()
+
+    async def _read_activity(self) -> ClusterActivity:
+        members = members_of(await self.host.members()).members
+        await self._activity.refresh([member for member in members if member.status != "client"])
+        return self._activity

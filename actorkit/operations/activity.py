@@ -1,0 +1,97 @@
+"""A node's activity over the last ten minutes, kept in memory so that the console has a history when it is opened."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from operator import sub
+from typing import Final
+
+import msgspec
+
+from actorkit.operations.metrics import Measured
+
+__all__ = ["SAMPLES", "SAMPLE_S", "ActivityRecorder", "Sample"]
+
+SAMPLE_S: Final = 5
+SAMPLES: Final = 120
+
+
+class Sample(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one node did in one interval, and what was waiting at its end."""
+
+    slot: int
+    """The end of the interval, in units of ``SAMPLE_S`` since 1970 UTC."""
+    seconds: float
+    commands: int = 0
+    queries: int = 0
+    rejected: int = 0
+    failures: int = 0
+    """Handlers that raised an exception, and entities that could not be recovered."""
+    latencies: list[tuple[float, float, int]] = []
+    """The commands by duration: the lower and upper bound in seconds, and a count. Empty buckets are left out."""
+    waiting_appends: int = 0
+    waiting_calls: int = 0
+    deliveries: int = 0
+    entities: int = 0
+    runs: int = 0
+
+
+class ActivityRecorder:
+    """Samples a started node's counters. All nodes sample at the same times, as far as their clocks agree."""
+
+    def __init__(self, node: Measured) -> None:
+        self._node = node
+        self._samples: deque[Sample] = deque(maxlen=SAMPLES)
+        self._timer: asyncio.TimerHandle | None = None
+        self._totals: list[int] = []
+        self._read_s = 0.0
+
+    def start(self) -> None:
+        self._totals, self._read_s = self._read_totals(), time.monotonic()
+        self._schedule()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def after(self, slot: int) -> list[Sample]:
+        """The samples that are newer than a slot, oldest first."""
+        return [sample for sample in self._samples if sample.slot > slot]
+
+    def _schedule(self) -> None:
+        now_s = time.time()
+        # An interval of under a second would give a noisy rate.
+        slot = int((now_s + 1) // SAMPLE_S) + 1
+        self._timer = asyncio.get_running_loop().call_later(slot * SAMPLE_S - now_s, self._sample, slot)
+
+    def _read_totals(self) -> list[int]:
+        counters = self._node.counters
+        failures = counters.handler_failures + counters.recovery_failures
+        return [counters.commands, counters.queries, counters.rejected, failures, *counters.command_seconds.counts]
+
+    def _sample(self, slot: int) -> None:
+        self._schedule()
+        node, totals, now_s = self._node, self._read_totals(), time.monotonic()
+        commands, queries, rejected, failures, *counts = map(sub, totals, self._totals)
+        bounds = node.counters.command_seconds.bounds
+        # The bucket above all bounds has no width, so a percentile in it is reported as the last bound.
+        buckets = zip((0.0, *bounds), (*bounds, bounds[-1]), counts, strict=True)
+        self._samples.append(
+            Sample(
+                slot=slot,
+                seconds=max(now_s - self._read_s, 1e-3),
+                commands=commands,
+                queries=queries,
+                rejected=rejected,
+                failures=failures,
+                latencies=[bucket for bucket in buckets if bucket[2]],
+                waiting_appends=node.writer.queued,
+                waiting_calls=node.region.routing.waiting + node.region.routing.out,
+                deliveries=node.courier.under_way,
+                entities=node.region.entities,
+                runs=node.runner.under_way,
+            )
+        )
+        self._totals, self._read_s = totals, now_s

@@ -1,0 +1,200 @@
+"""The nodes of a cluster: who is a member, what each has been doing, and draining one."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import aiohttp
+import msgspec
+
+from actorkit.cluster.member import Member
+from actorkit.cluster.membership import present_members
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Store
+from actorkit.operations.access import operator_token
+from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
+from actorkit.operations.members import MemberView
+
+__all__ = ["ClusterActivity", "MemberWatch", "NodeActivity", "Point", "drain_node", "operations_session", "percentile"]
+
+_SILENT_S: Final = 3.0
+_SAMPLES_TIMEOUT_S: Final = 1.5
+_DRAIN_TIMEOUT_S: Final = 10.0
+_decode_samples: Final = msgspec.json.Decoder(list[Sample]).decode
+
+
+def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSession:
+    """An HTTP client for the operations ports of this journal's nodes."""
+    headers = {"Authorization": f"Bearer {operator_token(store.secret)}"}
+    return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=timeout_s))
+
+
+async def drain_node(store: Store, member: MemberView) -> None:
+    """Asks a node to hand over its shards and exit. Raises ``ConfigurationError`` if it does not accept."""
+    name, address = member.name, member.operations
+    if not address:
+        raise ConfigurationError(
+            f"Node {name} has no operations port. Start it with --operations, ACTORKIT_OPERATIONS or operations=, or "
+            "send it SIGTERM."
+        )
+    try:
+        async with (
+            operations_session(store, _DRAIN_TIMEOUT_S) as session,
+            session.post(f"http://{address}/cluster/drain", allow_redirects=False) as response,
+        ):
+            if response.status != 200:
+                raise ConfigurationError(
+                    f"Node {name} responded with status {response.status}: {await response.text()}"
+                )
+    except (aiohttp.ClientError, TimeoutError) as error:
+        raise ConfigurationError(
+            f"Cannot reach node {name} at {address}: {error}. Check the address, or send the node SIGTERM."
+        ) from error
+
+
+class MemberWatch:
+    """Reads the members for a process that is not one. Unlike ``living_members``, it never waits for a heartbeat."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._heard: dict[str, tuple[int, float]] = {}
+
+    async def members(self) -> list[Member]:
+        """A member is unreachable if another one says so, or if it has sent no heartbeat between calls 3 s apart."""
+        present, now_s = await present_members(self._store), time.monotonic()
+        heard: dict[str, tuple[int, float]] = {}
+        for presence, _ in present:
+            before = self._heard.get(presence.member)
+            heard[presence.member] = before if before and before[0] == presence.beats else (presence.beats, now_s)
+        self._heard = heard
+        living = [member for presence, member in present if now_s - heard[presence.member][1] < _SILENT_S]
+        unreached = {name for member in living for name in member.unreached}
+        return [
+            msgspec.structs.replace(member, reachable=member in living and str(member.node) not in unreached)
+            for member in sorted((member for _, member in present), key=lambda member: member.node)
+        ]
+
+
+class NodeActivity(msgspec.Struct):
+    """The recent samples of one incarnation of a node."""
+
+    member: MemberView
+    seen_slot: int
+    samples: dict[int, Sample] = {}
+    is_member: bool = True
+    problem: str = ""
+    """Why its newest samples are missing."""
+
+    @property
+    def newest(self) -> Sample | None:
+        return self.samples[max(self.samples)] if self.samples and self.is_member and not self.problem else None
+
+
+class Point(msgspec.Struct):
+    """The whole cluster in one interval."""
+
+    slot: int
+    commands_per_s: float
+    queries_per_s: float
+    rejected_per_s: float
+    failures: int
+    latencies: Counter[tuple[float, float]]
+    waiting_appends: int
+    waiting_calls: int
+    deliveries: int
+
+
+class ClusterActivity:
+    """Collects the samples of all nodes. It keeps those of a node that has gone, until they are ten minutes old."""
+
+    def __init__(self, store: Store, local: tuple[str, Callable[[int], list[Sample]]] | None = None) -> None:
+        """``local`` is the incarnation of this process's node, and the function that returns its samples."""
+        self._store = store
+        self._local = local
+        self.nodes: dict[str, NodeActivity] = {}
+        """By incarnation."""
+
+    async def refresh(self, members: Sequence[MemberView]) -> None:
+        """Fetches new samples. A node that does not answer within 1.5 s gets a ``problem``."""
+        now = int(time.time() // SAMPLE_S)
+        for node in self.nodes.values():
+            node.is_member = False
+            node.samples = {slot: sample for slot, sample in node.samples.items() if slot > now - SAMPLES}
+        for member in members:
+            node = self.nodes.setdefault(member.incarnation, NodeActivity(member, now))
+            node.member, node.seen_slot, node.is_member = member, now, True
+        # Short-lived clients, such as the command line, have no port and are not worth remembering.
+        self.nodes = {
+            incarnation: node
+            for incarnation, node in self.nodes.items()
+            if node.is_member or (node.member.operations and node.seen_slot > now - SAMPLES)
+        }
+        async with operations_session(self._store, _SAMPLES_TIMEOUT_S) as session:
+            await asyncio.gather(*(self._fetch(session, node) for node in self.nodes.values() if node.is_member))
+
+    async def _fetch(self, session: aiohttp.ClientSession, node: NodeActivity) -> None:
+        after, address, problem = max(node.samples, default=0), node.member.operations, ""
+        samples: list[Sample] = []
+        if self._local is not None and self._local[0] == node.member.incarnation:
+            samples = self._local[1](after)
+        elif not address:
+            problem = "has no operations port"
+        else:
+            try:
+                async with session.get(
+                    f"http://{address}/cluster/activity?after={after}", allow_redirects=False
+                ) as got:
+                    if got.status == 200:
+                        samples = _decode_samples(await got.read())
+                    else:
+                        problem = "runs an older release" if got.status == 404 else f"answers with status {got.status}"
+            except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+                problem = "does not answer"
+        node.problem = problem
+        node.samples.update((sample.slot, sample) for sample in samples)
+
+    def points(self) -> list[Point]:
+        """The sums over all nodes, oldest first, up to the last interval that every answering node has reported."""
+        newest = (node.newest for node in self.nodes.values())
+        until = min((sample.slot for sample in newest if sample is not None), default=math.inf)
+        by_slot: dict[int, list[Sample]] = {}
+        for node in self.nodes.values():
+            for slot, sample in node.samples.items():
+                by_slot.setdefault(slot, []).append(sample)
+        return [_summed(slot, by_slot[slot]) for slot in sorted(by_slot) if slot <= until]
+
+
+def _summed(slot: int, samples: list[Sample]) -> Point:
+    latencies: Counter[tuple[float, float]] = Counter()
+    for sample in samples:
+        for low, high, count in sample.latencies:
+            latencies[low, high] += count
+    return Point(
+        slot=slot,
+        commands_per_s=sum(each.commands / each.seconds for each in samples),
+        queries_per_s=sum(each.queries / each.seconds for each in samples),
+        rejected_per_s=sum(each.rejected / each.seconds for each in samples),
+        failures=sum(each.failures for each in samples),
+        latencies=latencies,
+        waiting_appends=sum(each.waiting_appends for each in samples),
+        waiting_calls=sum(each.waiting_calls for each in samples),
+        deliveries=sum(each.deliveries for each in samples),
+    )
+
+
+def percentile(points: Iterable[Point], fraction: float) -> float | None:
+    """A percentile of the command latency in seconds, interpolated within its bucket; ``None`` without commands."""
+    buckets: Counter[tuple[float, float]] = Counter()
+    for point in points:
+        buckets.update(point.latencies)
+    left = buckets.total() * fraction
+    for (low, high), count in sorted(buckets.items()):
+        if left <= count:
+            return low + (high - low) * left / count
+        left -= count
+    return None
