@@ -19,6 +19,7 @@ from actorkit.call_context import context, current_context
 from actorkit.client import Client
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
+from actorkit.erasure import Erasure, Vault
 from actorkit.errors import (
     ActorkitError,
     CallError,
@@ -40,6 +41,7 @@ from actorkit.persistence.events import Event, added, downcasts, field, upcasts
 from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_range, by_window
 from actorkit.persistence.published import published
+from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
 from actorkit.schedules import Cron, Schedule
@@ -64,6 +66,7 @@ __all__ = [
     "Cron",
     "Debounce",
     "Dependency",
+    "Erasure",
     "Event",
     "EventEnvelope",
     "HandlerFailed",
@@ -83,10 +86,12 @@ __all__ = [
     "RunReference",
     "RunTerminated",
     "Schedule",
+    "Sealed",
     "State",
     "StepFailed",
     "SystemSettings",
     "Unavailable",
+    "Vault",
     "View",
     "Workflow",
     "added",
