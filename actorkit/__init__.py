@@ -40,6 +40,7 @@ from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
 from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_range, by_window
+from actorkit.persistence.origins import Deleted
 from actorkit.persistence.published import published
 from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.state import State, applies
@@ -65,6 +66,7 @@ __all__ = [
     "Client",
     "Cron",
     "Debounce",
+    "Deleted",
     "Dependency",
     "Erasure",
     "Event",

@@ -41,6 +41,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.known_forms import KnownForms, read_forms
 from actorkit.persistence.published import Published
@@ -61,6 +62,7 @@ from actorkit.workflow.dependencies import Override, overrides_by_dependency
 from actorkit.workflow.ends import Ends
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.listing import RunListing
+from actorkit.workflow.retention import Retention
 from actorkit.workflow.runner import Runner
 
 __all__ = ["ActorSystem", "run"]
@@ -224,6 +226,8 @@ class ActorSystem:
         self._inbox: Inbox | None = None
         self.runner: Runner
         """Executes workflow runs on this node. For advanced use."""
+        self.retention: Retention
+        """Removes the runs that `keep=` lets go. `await system.retention.sweep()` does so at once. For experts."""
         self._ends: Ends
         self._following: Following
         self.clustering: Clustering
@@ -271,6 +275,8 @@ class ActorSystem:
         if not self._client:
             await self.standby.start(self.store)
             opened.push_async_callback(self.standby.close)
+        features = JournalFeatures(self.store, self.loop.time)
+        await features.load()
         persistence = self.settings.persistence
         self.read_model = ReadModel(
             self.store,
@@ -317,7 +323,7 @@ class ActorSystem:
             fatal=self._fail,
         )
         opened.push_async_callback(self.snapshots.close)
-        self._start_region(forms)
+        services = self._start_region(forms, features)
         for cls in self._entities:
             self.region.register(cls)
         for cls in () if self._client else self._published():
@@ -331,6 +337,8 @@ class ActorSystem:
         opened.callback(self.courier.close)
         self.runner.start()
         opened.push_async_callback(self.runner.close)
+        self._start_retention(services)
+        opened.push_async_callback(self.retention.close)
         self._start_inbox()
         if self._schedules is not None:
             declaring = self._schedules.apply(clustering.cluster, lambda: self.get(Catalog, "all"))
@@ -349,7 +357,7 @@ class ActorSystem:
         types = declared_types(self._entities).values()
         return [declared.cls for declared in types if declared is not None and declared.published]
 
-    def _start_region(self, forms: KnownForms) -> None:
+    def _start_region(self, forms: KnownForms, features: JournalFeatures) -> EntityServices:
         region = self.region = Region(
             self.node,
             self.settings.sharding,
@@ -370,29 +378,35 @@ class ActorSystem:
             settings=self.settings.workflows,
             overrides=self._overrides,
         )
-        region.start(
-            EntityServices(
-                loop=asyncio.get_running_loop(),
-                clock=self._clock,
-                randomness=self._randomness,
-                store=self.store,
-                writer=self.writer,
-                settings=self.settings.persistence,
-                drives=self.region.drives,
-                begin_task=self.region.begin_task,
-                snapshots=self.snapshots,
-                publish=self.read_model.publish,
-                decided=self._decided,
-                check_lane=self.courier.check_lane,
-                fatal=self._fail,
-                counters=self.counters,
-                live_run=self.runner.live_run,
-                forms=forms,
-            ),
-            self.clustering.cluster,
-            remoting,
-            self.read_model.unread,
+        services = EntityServices(
+            loop=asyncio.get_running_loop(),
+            clock=self._clock,
+            randomness=self._randomness,
+            store=self.store,
+            writer=self.writer,
+            settings=self.settings.persistence,
+            drives=self.region.drives,
+            begin_task=self.region.begin_task,
+            snapshots=self.snapshots,
+            publish=self.read_model.publish,
+            decided=self._decided,
+            check_lane=self.courier.check_lane,
+            fatal=self._fail,
+            counters=self.counters,
+            live_run=self.runner.live_run,
+            forms=forms,
+            features=features,
         )
+        region.start(services, self.clustering.cluster, remoting, self.read_model.unread)
+        return services
+
+    def _start_retention(self, services: EntityServices) -> None:
+        """Sweeps the types with ``keep`` that the journal has, and the others from their first use on."""
+        self.retention = Retention(self.region, services)
+        self.region.on_register = self.retention.add
+        for name, declared in declared_types(self._entities).items():
+            if declared is not None and (services.forms.has_events(name) or declared.cls in self._entities):
+                self.retention.add(declared)
 
     def _served(self, shard: Shard) -> None:
         """Has courier, runner and inbox look for work that others have left in a shard that is now served here."""

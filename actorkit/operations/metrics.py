@@ -39,6 +39,8 @@ _ENTITIES: Final = {
     "events_replayed": "Events replayed during recoveries.",
     "snapshots_ignored": "Unusable snapshots that recovery skipped.",
     "effects_failed": "Unexpected exceptions in work that follows a commit, such as publishing.",
+    "runs_expired": "Finished runs that retention deleted.",
+    "records_removed": "Records that retention removed from the journal.",
 }
 _REMOTING: Final = {
     "connects": ("connected", "Connections established with other nodes."),

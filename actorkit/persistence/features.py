@@ -29,8 +29,12 @@ class JournalFeatures:
         """The generation of the journal in which each feature was last seen. A fail-over may lose the mark."""
         self._refused_until_s: dict[Feature, float] = {}
 
-    def add(self, feature: Feature) -> None:
-        """Notes that the journal uses the feature."""
+    async def load(self) -> None:
+        """Reads the features that the journal uses already."""
+        for feature in await self._store.features() if removal_store(self._store) is not None else ():
+            self._add(feature)
+
+    def _add(self, feature: Feature) -> None:
         self._used[feature] = self._store.generation
         self._refused_until_s.pop(feature, None)
 
@@ -59,5 +63,5 @@ class JournalFeatures:
                 _log.warning("journal.feature_unavailable", feature=feature, why=str(error))
             self._refused_until_s[feature] = self._now_s() + _REFUSAL_S
             return str(error)
-        self.add(feature)
+        self._add(feature)
         return ""

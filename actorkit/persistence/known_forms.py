@@ -88,6 +88,10 @@ class KnownForms:
         if unstored:
             self.unstored[entity_type.name] = dict(sorted(unstored.items(), key=lambda each: each[1].version != _SENT))
 
+    def has_events(self, entity_type: str) -> bool:
+        """True if the journal had events of this type at the start."""
+        return entity_type in self._stored
+
     def check_lowered(self, entity_type: str, events: Iterable[NewEvent]) -> None:
         """Raises ``DeclarationError`` where releases that know no later version than an event is stored in would read a
         default that is not meant."""

@@ -66,6 +66,8 @@ class Counters(msgspec.Struct, gc=False):
     events_replayed: int = 0
     snapshots_ignored: int = 0
     effects_failed: int = 0
+    runs_expired: int = 0
+    records_removed: int = 0
     command_seconds: Histogram = msgspec.field(default_factory=Histogram)
     """The time from the start of a call to the end of its commit, for each command that stores something."""
 
@@ -93,19 +95,16 @@ class EntityServices:
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
     fatal: Callable[[JournalFailed], None]
     counters: Counters
+    features: JournalFeatures
     live_run: Callable[[str], object] = lambda _: None
     """The run of a workflow with this stream, if it is being executed here."""
     drivers: dict[int, int] = field(default_factory=dict[int, int])
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)
     stamps: Stamps = field(default_factory=Stamps)
-    features: JournalFeatures = field(init=False)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""
     answers_bytes: int = 0
     """The size of the answers that wait at the output gates of all entities and rest on memory."""
     keys_bytes: int = 0
     """The memory that all entities take for idempotency keys and their outcomes, about."""
-
-    def __post_init__(self) -> None:
-        self.features = JournalFeatures(self.store, self.loop.time)

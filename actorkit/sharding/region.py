@@ -62,6 +62,8 @@ class Region:
         self._served = served
         self._evicted = evicted
         self._types: dict[str, EntityType] = {}
+        self.on_register: Callable[[EntityType], None] = lambda _: None
+        """Called with each entity type when it is first used."""
         self._order = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self.is_stopping = False
@@ -235,6 +237,7 @@ class Region:
         entity_type = entity_type_of(cls)
         if entity_type.name not in self._types:
             self._services.forms.admit(entity_type)
+            self.on_register(entity_type)
         return _enter(self._types, entity_type)
 
     def known(self, name: str) -> EntityType:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
+from datetime import timedelta
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
@@ -22,6 +23,8 @@ __all__ = ["Workflow", "workflow"]
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_KEEP_MIN: Final = timedelta(seconds=1)
+
 
 class Workflow(Generic[P, R]):
     """A function marked with `@workflow`. To start or reach a run, use `system.get(transfer, "t-17")`.
@@ -30,10 +33,16 @@ class Workflow(Generic[P, R]):
         function: The workflow function.
         name: The name under which runs are stored.
         version: The version that new runs get.
+        keep: How long finished runs are kept, or `None` for ever.
     """
 
     def __init__(
-        self, function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], *, name: str = "", version: int = 1
+        self,
+        function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]],
+        *,
+        name: str = "",
+        version: int = 1,
+        keep: timedelta | None = None,
     ) -> None:
         if not inspect.iscoroutinefunction(function):
             raise DeclarationError(
@@ -43,12 +52,20 @@ class Workflow(Generic[P, R]):
             raise DeclarationError(
                 f"The version of {function.__qualname__} must be an integer of at least 1, not {version}."
             )
+        if keep is not None and not (isinstance(keep, timedelta) and keep >= _KEEP_MIN):
+            raise DeclarationError(
+                f"{function.__qualname__} has keep={keep!r}. Give a timedelta of at least one second, such as "
+                "keep=timedelta(days=90), or None to keep its runs for ever."
+            )
         self.function = function
+        self.keep = keep
         self.name = name or function.__name__
         self.version = version
         self.signature = Signature(function.__module__, function, visible_names(function))
         self.__doc__ = function.__doc__
-        self.runs: type[RunHistory] = type(function.__name__, (RunHistory,), {"workflow": self}, name=self.name)
+        self.runs: type[RunHistory] = type(
+            function.__name__, (RunHistory,), {"workflow": self, "__keep__": keep}, name=self.name
+        )
         """The entity class that stores the runs."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
@@ -79,9 +96,9 @@ class Workflow(Generic[P, R]):
 def workflow(function: Callable[Concatenate[Run, P], Coroutine[Any, Any, R]], /) -> Workflow[P, R]: ...
 @overload
 def workflow(
-    *, name: str = "", version: int = 1
+    *, name: str = "", version: int = 1, keep: timedelta | None = None
 ) -> Callable[[Callable[Concatenate[Run, P], Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
-def workflow(function: Any = None, /, *, name: str = "", version: int = 1) -> Any:
+def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep: timedelta | None = None) -> Any:
     """Declares a durable workflow: an async function that continues after a crash, on any node.
 
     ::
@@ -106,12 +123,16 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1) -> An
         name: The name under which runs are stored. Defaults to the function's name.
         version: The version of the code. A run keeps the version that it started with. To change code that open runs
             may be executing, raise the version and branch on `run.version >= 2`.
+        keep: How long a run is kept after it has returned or was rejected, and how long the history before a
+            `run.again` is kept. The default is for ever, because the id of a removed run is forgotten: starting it
+            again runs the workflow again. Choose a time longer than any caller could take to retry.
 
     Returns:
         A `Workflow`, or a decorator that returns one.
 
     Raises:
-        DeclarationError: The function is not async, its signature cannot be serialized, or the version is invalid.
+        DeclarationError: The function is not async, its signature cannot be serialized, or `version` or `keep` is
+            invalid.
     """
-    make: Any = partial(Workflow, name=name, version=version)
+    make: Any = partial(Workflow, name=name, version=version, keep=keep)
     return make if function is None else make(function)

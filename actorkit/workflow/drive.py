@@ -194,6 +194,7 @@ class Drive:
                 f"it has version {began.version}, and this node has version {workflow.version} of {workflow.name}: "
                 "it waits for a node with the newer code"
             )
+        self._saver.key_salt = f"+{began.seed}" if began.salted else ""
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         execution = Execution(self._stream, began.now_us, rules=rules, trace=trace)

@@ -50,6 +50,7 @@ from actorkit.workflow.texts import storable
 
 if TYPE_CHECKING:
     from actorkit.persistence.entity import Entity
+    from actorkit.persistence.features import JournalFeatures
 
 __all__ = [
     "GIVEN_MAX_BYTES",
@@ -61,6 +62,7 @@ __all__ = [
     "Beginning",
     "CancelledBefore",
     "Ended",
+    "Expiry",
     "Late",
     "NotUndone",
     "Phase",
@@ -82,6 +84,8 @@ _WATCHERS_MAX: Final = 1_000
 _LISTED_MAX: Final = 1_000
 _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
+_CHECKPOINTS_PER_KEEP: Final = 16
+"""A run that begins anew more often keeps its earlier histories for up to a sixteenth longer than ``keep``."""
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -186,6 +190,15 @@ class RunStatus(msgspec.Struct, frozen=True):
     """The last error of that step."""
     waiting_for: tuple[str, ...] = ()
     """The signals, runs and timer that the run waits for, for people: ``signal Approval about 'o-17'``."""
+
+
+class Expiry(msgspec.Struct, frozen=True):
+    """The answer of a run that retention has asked to delete itself."""
+
+    deleted_at: int = 0
+    """The sequence of the deletion; 0: the run is still there."""
+    parents: tuple[str, ...] = ()
+    """The runs that may still want its result. Retention asks again once they have ended."""
 
 
 class RunHistory(
@@ -321,6 +334,7 @@ class RunHistory(
         state = self.state
         if not state.phase or state.is_over:
             self._send(parent, "go_on")
+            self._stay_removed()
         elif parent not in state.watchers and len(state.watchers) < _WATCHERS_MAX:
             self.emit(Heard(0, parent))
 
@@ -351,6 +365,17 @@ class RunHistory(
         for signal in self.state.signals:
             if (signal.name, signal.value) == (name, value):
                 self.emit(Heard(signal.number))
+
+    @command
+    def expire(self, ended_us: int, ended_parents: tuple[str, ...]) -> Expiry:
+        """Deletes the run that ended at this time, unless it has begun anew or has other parents than these."""
+        state = self.state
+        if state.phase not in (Phase.DONE, Phase.REFUSED) or state.began_us > ended_us:
+            return Expiry()
+        if not set(state.parents).issubset(ended_parents):
+            return Expiry(parents=tuple(state.parents))
+        self.delete()
+        return Expiry(deleted_at=self.version)
 
     @query
     def status(self) -> RunStatus:
@@ -492,8 +517,33 @@ class RunHistory(
                 self.send(run_ended(observer, self._entity.stream, observed))
         seed = int(self.context.new_id()[:16], 16) >> 1
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
-        self.emit(Began(version, arguments, digest, seed, self.version + 1, self.context.now_us, RULES, cause))
+        salted, parent = self._prepare_retention()
+        at, now_us = self.version + 1, self.context.now_us
+        self.emit(Began(version, arguments, digest, seed, at, now_us, RULES, cause, salted=salted, parent=parent))
         self._wake()
+
+    def _prepare_retention(self) -> tuple[bool, str]:
+        """Writes the checkpoint behind which earlier histories are removed. Returns ``salted`` and ``parent`` of the
+        history that begins."""
+        decision, keep, features = self.context, self.__keep__, self._features
+        if keep is None or not features.may_try("retention"):
+            return features.was_used("retention"), ""
+        # Release 7f5fd7a would give the steps other keys, so it must be locked out first.
+        decision.feature = "retention"
+        period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
+        if self.state.phase and self.state.began_us // period_us != decision.now_us // period_us:
+            self.__checkpoint__()
+        trace = decision.call.trace
+        return True, trace.causation if decision.call.key is not None and decision.call.driver is not None else ""
+
+    def _stay_removed(self) -> None:
+        """Has retention remove the record that answering a message leaves, if the run is not there."""
+        if not self.state.phase and self.__keep__ is not None and self._features.is_on("deletion"):
+            self.delete()
+
+    @property
+    def _features(self) -> JournalFeatures:
+        return cast("Entity", self._entity).services.features
 
     def _wake(self) -> None:
         self.context.note = RunNote(Phase.RUNNING, active=True)
@@ -509,6 +559,7 @@ class RunHistory(
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
             self.send(run_ended(observer, self._entity.stream, seed))
+            self._stay_removed()
             return False
         if observer not in state.observers and len(state.observers) < _WATCHERS_MAX:
             self.emit(Heard(0, observer=observer, seed=seed))

@@ -181,23 +181,28 @@ class Listening:
         if asked.life != life or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another drive.
             offset = min(offset, stored, offset if asked.confirmed < 0 else asked.confirmed)
-        parts = await self._stored(stream, channel, offset, situation.version) if offset < stored else []
+        parts: list[bytes] = []
+        if offset < stored:
+            offset, parts = await self._stored(stream, channel, offset, situation.version)
+            # Retention may have removed them all.
+            offset = offset if parts else stored
         if offset + len(parts) >= stored and tail is not None and (tail.first, tail.life) == (stored, life):
             parts += _page(tail.parts, offset + len(parts) - stored)
         ended = bool(situation.began_at) and situation.is_over and offset + len(parts) >= published
         return PartsTold(asked.number, offset, tuple(parts), life, ended, channel, published)
 
-    async def _stored(self, stream: str, channel: str, offset: int, version: int) -> list[bytes]:
-        """A page of the stored parts from that offset on. The search starts at the newest events."""
+    async def _stored(self, stream: str, channel: str, offset: int, version: int) -> tuple[int, list[bytes]]:
+        """A page of the stored parts from that offset on, and its offset, which is later if retention has removed
+        parts. The search starts at the newest events."""
         span = _FIRST_SPAN_EVENTS
         while True:
             after = max(version - span, 0)
-            found = await self._read(stream, channel, offset, after)
+            first, found = await self._read(stream, channel, offset, after)
             if found or not after:
-                return found
+                return first, found
             span *= 8
 
-    async def _read(self, stream: str, channel: str, offset: int, after: int) -> list[bytes]:
+    async def _read(self, stream: str, channel: str, offset: int, after: int) -> tuple[int, list[bytes]]:
         """The same from the events after a sequence number. Empty if the part at ``offset`` is not among them."""
         found: list[bytes] = []
         size, is_whole = 0, not after
@@ -209,14 +214,15 @@ class Listening:
                 event: PartsPublished = _codec.decode(*kind, payload)
                 if event.channel == channel:
                     skip = offset + len(found) - event.first
-                    if skip < 0 and not is_whole:
-                        return found
+                    if skip < 0 and (found or not is_whole):
+                        return offset, found
+                    offset = event.first if skip < 0 else offset
                     new = (event.channel_parts if channel else event.parts)[max(skip, 0) :]
                     found += new
                     size += sum(map(len, new))
                     if size >= _PAGE_MAX_BYTES:
-                        return found
-        return found
+                        return offset, found
+        return offset, found
 
 
 def _page(parts: list[bytes], start: int) -> list[bytes]:

@@ -226,7 +226,8 @@ class Cursor:
 
     def advance(self, first: int, parts: Sequence[bytes], stored: int) -> tuple[int, Sequence[bytes]]:
         """Takes parts from offset ``first`` on, and the number of stored parts. Returns those to deliver, likewise."""
-        if first < self.confirmed:
+        # A later offset than was asked for means that retention has removed the parts before it.
+        if first < self.confirmed or first > self.confirmed + len(self._unconfirmed):
             self.confirmed, self._unconfirmed = first, []
         held, start, end = self._unconfirmed, first - self.confirmed, first + len(parts)
         delivered = self.confirmed + len(held)

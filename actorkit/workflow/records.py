@@ -111,6 +111,10 @@ class Began(Event):
     rules: int = added(default=1)
     cause: bytes = added(default=b"")
     """The context and the cause of the run, as ``causes.encode_cause`` writes them."""
+    salted: bool = added(default=False)
+    """True if the keys of its steps include ``seed``, so that they differ from those of a removed run of this id."""
+    parent: str = added(default="")
+    """The run that has started it, if the workflow has ``keep``."""
 
 
 class Told(Event):
@@ -236,6 +240,7 @@ class RunState(State):
     error: str = ""
     digest: bytes = b""
     began_at: int = 0
+    began_us: int = 0
     rules: int = RULES
     told: int = 0
     extended_at: int = 0
@@ -255,6 +260,8 @@ class RunState(State):
     observers: dict[str, int] = field(default_factory=dict[str, int])
     """The schedules and limits to notify of the end, each with the seed that it has asked about, or 0."""
     seed: int = 0
+    parents: list[str] = field(default_factory=list[str])
+    """The run that has started this one, and the watchers at its end. Retention keeps the result while they run."""
     not_undone: int = 0
     published: int = 0
     said: int = 0
@@ -272,6 +279,9 @@ class RunState(State):
         self._run()
         self.began_at, self.rules, self.told, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.said = False, (), 0
+        self.began_us = event.now_us
+        if event.parent:
+            self.parents = [event.parent]
         self.channels = {channel: (published, 0) for channel, (published, _) in self.channels.items()}
         self.digest, self.next, self.seed = event.digest, None, event.seed
         self.observers = {observer: seed for observer, seed in self.observers.items() if not seed}
@@ -373,6 +383,7 @@ class RunState(State):
         if event.terminated:
             self.next, self.next_signals = None, []
         if self.next is None:
+            self.parents = list(dict.fromkeys(self.parents[:1] + self.watchers))
             self.watchers, self.observers = [], {}
 
     def _run(self) -> None:

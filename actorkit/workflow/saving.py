@@ -39,6 +39,8 @@ class Saver:
         self._driver = driver
         self._channels = channels
         self.began_at = 0
+        self.key_salt = ""
+        """Part of the keys of the steps. See ``Began.salted``."""
         self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that are stored."""

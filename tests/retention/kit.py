@@ -80,3 +80,11 @@ class MovableClock(SystemClock):
 async def faults_of(store):
     """What `actorkit journal verify` and the simulator's audit find."""
     return (await survey(store, lambda *_: None)).faults + audit_journal(await read_contents(store))
+
+
+async def size_of(store):
+    """The number of rows that the journal has for records, gaps, origins, snapshots and runs."""
+    contents = await read_contents(store)
+    snapshots = sum(map(len, contents.snapshots.values()))
+    origins = sum(record.type.startswith("actorkit.") for record in contents.records())
+    return len(contents.records()) + len(contents.gaps) + origins + snapshots + sum((await store.count_runs()).values())

@@ -8,6 +8,7 @@ import sqlalchemy as sa
 
 from actorkit import (
     ActorSystem,
+    Deleted,
     HandlerFailed,
     PersistentActor,
     Rejected,
@@ -20,7 +21,6 @@ from actorkit import (
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Cause, Projection, Projections, Table, key, on
 from actorkit.projection.verifying import verify_table

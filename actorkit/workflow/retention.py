@@ -1,0 +1,199 @@
+"""Retention: removes finished runs, earlier histories of runs, and old records of built-in entities.
+
+Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
+deletion is ordered with every other call to it. From then on it is like any stream with an origin: its records are
+removed in small transactions, and a sweep that is interrupted is continued by a later one, on any node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import timedelta
+from functools import partial
+from typing import Final, TypeVar
+
+import structlog
+
+from actorkit.errors import ActorkitError, JournalError, JournalFailed
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Feature
+from actorkit.journal.removal import PendingOrigin, Removal, RemovalStore, removal_store
+from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.services import EntityServices
+from actorkit.sharding.region import Region
+from actorkit.workflow.history import HANDLERS, Expiry, RunHistory
+from actorkit.workflow.records import Phase
+from actorkit.workflow.trimming import Trimmer
+
+__all__ = ["Retention"]
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("actorkit.retention")
+
+_SWEEPS_PER_KEEP: Final = 10
+_INTERVAL_MIN_S: Final = 0.5
+_INTERVAL_MAX_S: Final = 3600.0
+_FIRST_SWEEP_MAX_S: Final = 30.0
+"""A node that restarts more often than once per interval still sweeps."""
+_LISTED_AT_ONCE: Final = 1_000
+_STREAMS_AT_ONCE: Final = 32
+_POSTPONED_MAX: Final = 100_000
+_MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class Retention:
+    """Runs one task for each entity type that has ``__keep__`` and is in use."""
+
+    def __init__(self, region: Region, services: EntityServices) -> None:
+        self._region = region
+        self._services = services
+        self._sweepers: dict[str, _Sweeper] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_closed = False
+
+    def add(self, entity_type: EntityType) -> None:
+        """Starts to sweep the entities of this type, if it has ``__keep__``."""
+        keep: timedelta | None = entity_type.cls.__keep__
+        removing = removal_store(self._services.store)
+        if keep is None or removing is None or entity_type.name in self._sweepers or self._is_closed:
+            return
+        sweeper = self._sweepers[entity_type.name] = _Sweeper(self._region, self._services, removing, entity_type, keep)
+        self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
+
+    async def sweep(self) -> None:
+        """Removes now what is old enough in this node's shards. Raises ``JournalError``."""
+        for sweeper in list(self._sweepers.values()):
+            await sweeper.sweep()
+
+    async def close(self) -> None:
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+class _Sweeper:
+    """Sweeps one entity type."""
+
+    def __init__(
+        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType, keep: timedelta
+    ) -> None:
+        self._region = region
+        self._services = services
+        self._removing = removing
+        self._type = entity_type.name
+        self._has_runs = issubclass(entity_type.cls, RunHistory)
+        self._keep = keep
+        self._lock = asyncio.Lock()
+        self._postponed: dict[str, int] = {}
+        """Streams that are still needed, or could not be read, each with the time of the next look at it."""
+
+    async def run(self) -> None:
+        interval_s = min(max(self._keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
+        await asyncio.sleep(min(interval_s, _FIRST_SWEEP_MAX_S))
+        while True:
+            try:
+                await self.sweep()
+            except JournalFailed as error:
+                self._services.fatal(error)
+                return
+            except JournalError as error:
+                _log.warning("retention.interrupted", type=self._type, why=str(error))
+            except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention
+                _log.exception("retention.failed", type=self._type)
+            await asyncio.sleep(interval_s)
+
+    async def sweep(self) -> None:
+        async with self._lock:
+            if not self._region.served_shards:
+                return
+            services = self._services
+            now_us = services.clock.wall_us()
+            self._postponed = {stream: at_us for stream, at_us in self._postponed.items() if at_us > now_us}
+            trimmer = Trimmer(services.store, self._removing, services.settings, now_us)
+            until_us = max(now_us - self._keep // _MICROSECOND, 0)
+            for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
+                await self._sweep_runs(trimmer, phase, until_us)
+            await self._sweep_origins(trimmer, until_us)
+
+    async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
+        read, after = partial(self._services.store.read_runs, self._type, phase, until_us=until_us), None
+        while runs := await read(after=after, limit=_LISTED_AT_ONCE):
+            after = runs[-1].step, runs[-1].begun_us, runs[-1].stream
+            ended = {run.stream: run.changed_us for run in runs if run.changed_us <= until_us}
+            for streams in self._batches(ended):
+                if not (await self._turn_on("retention") and await self._turn_on("deletion")):
+                    return
+                await self._remove(trimmer, await self._each(streams, partial(self._expire, trimmer, ended)))
+
+    async def _sweep_origins(self, trimmer: Trimmer, until_us: int) -> None:
+        read, after = partial(self._removing.read_origins, self._type, until_us=until_us), PendingOrigin(-1, "", 0)
+        while origins := await read(after=after, limit=_LISTED_AT_ONCE):
+            after = origins[-1]
+            newest = {origin.stream: origin.sequence for origin in origins}
+            for streams in self._batches(newest):
+                if not await self._turn_on("retention"):
+                    return
+                await self._remove(trimmer, {stream: newest[stream] for stream in streams})
+
+    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
+        due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
+        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
+
+    async def _turn_on(self, feature: Feature) -> bool:
+        features = self._services.features
+        return features.is_on(feature) or (features.may_try(feature) and not await features.turn_on(feature))
+
+    async def _expire(self, trimmer: Trimmer, ended_us: Mapping[str, int], stream: str) -> int | None:
+        """Has a finished run delete itself. Returns the sequence of the deletion; ``None``: the run is still needed."""
+        if await trimmer.has_live_keys(stream):
+            return None
+        expire = partial(Call[Expiry], self._region, PersistenceId.parse(stream), HANDLERS["expire"])
+        expiry = await expire((ended_us[stream], ()))
+        if expiry.parents and not await trimmer.is_awaited(expiry.parents, ended_us[stream]):
+            expiry = await expire((ended_us[stream], expiry.parents))
+        self._services.counters.runs_expired += bool(expiry.deleted_at)
+        return expiry.deleted_at or None
+
+    async def _remove(self, trimmer: Trimmer, origins: Mapping[str, int]) -> None:
+        """Removes the records before these origins, as far as they are not needed."""
+
+        async def plan(stream: str) -> Removal | None:
+            shard = self._region.shard_of(stream)
+            return await trimmer.next_removal(shard.number, shard.epoch, stream, origins[stream])
+
+        streams = list(origins)
+        while removals := list((await self._each(streams, plan)).values()):
+            results = await self._removing.remove_records(removals)
+            done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
+            for removal in done:
+                self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
+                if removal.whole:
+                    self._passivate(removal.stream)
+            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
+
+    def _passivate(self, stream: str) -> None:
+        """An activation that stays has an outdated sequence. Its next append conflicts, and it recovers."""
+        entity = self._region.memory.here.get(PersistenceId.parse(stream))
+        if entity is not None and entity.idle:
+            self._region.memory.remove(entity)
+
+    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
+        """Works on the streams concurrently. One that fails, or has no result, is postponed and stops no other."""
+        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
+        found: dict[str, T] = {}
+        for stream, result in zip(streams, results, strict=True):
+            if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
+                _log.warning("retention.postponed", entity=stream, why=str(result))
+            elif isinstance(result, BaseException):
+                raise result
+            elif result is not None:
+                found[stream] = result
+                continue
+            if len(self._postponed) < _POSTPONED_MAX:
+                delay_us = min(self._keep // _MICROSECOND, int(_INTERVAL_MAX_S * 1e6))
+                self._postponed[stream] = self._services.clock.wall_us() + delay_us
+        return found

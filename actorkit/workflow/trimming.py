@@ -1,0 +1,129 @@
+"""Decides which records of a stream retention may remove next. It only reads the journal.
+
+Age is not enough. A record also stays while a retry could still look for it: the outcome under a caller's idempotency
+key, and the outcome of a workflow step whose run may issue the step again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from actorkit.errors import JournalCorrupt
+from actorkit.journal.positions import POSITION_MASK
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Removal, RemovalStore, gaps_of
+from actorkit.persistence.origins import DELETED, ORIGIN_NAMES
+from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.workflow.history import RunHistory
+from actorkit.workflow.records import Phase
+from actorkit.workflow.stored import stored_state
+
+__all__ = ["Trimmer"]
+
+_RECORDS_AT_ONCE: Final = 100
+"""A removal is one transaction, which commands of other entities may wait for."""
+_SMALL_BYTES: Final = 1 << 16
+_STEP_KEY_CHARS: Final = 32
+_KEYS_MAX: Final = 1_000
+_RUNS_CACHED_MAX: Final = 10_000
+
+
+class _OpenRun(NamedTuple):
+    began_us: int
+    is_waiting: bool
+
+
+class Trimmer:
+    """Serves one sweep, and remembers the states of the runs that it has looked at."""
+
+    def __init__(self, store: Store, removing: RemovalStore, settings: PersistenceSettings, now_us: int) -> None:
+        self._store = store
+        self._removing = removing
+        self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)
+        self._skew_us = int(settings.clocks_differ_max_s * 1e6)
+        self._runs: dict[str, _OpenRun | None] = {}
+
+    async def has_live_keys(self, stream: str) -> bool:
+        """True if a caller or an open run may still repeat one of its commands to this run."""
+        for record in await self._store.recent_keys(stream, since_us=0, limit=_KEYS_MAX):
+            if await self._is_needed(record, by_waiting_runs=True):
+                return True
+        return False
+
+    async def is_awaited(self, parents: Iterable[str], ended_us: int) -> bool:
+        """True if one of these runs may still ask for the result of a run that ended at this time."""
+        for parent in parents:
+            if await self._open_run(parent, ended_us) is not None:
+                return True
+        return False
+
+    async def next_removal(self, shard: int, epoch: int, stream: str, origin: int) -> Removal | None:
+        """The next records to remove before an origin, or the whole stream if it ends with that deletion.
+
+        The work is done after a removal that ``completes`` or is ``whole``. ``None``: the next record is still needed.
+        """
+        events = await self._store.read_stream(stream, after=0, limit=_RECORDS_AT_ONCE + 1)
+        found = [event for event in events if event.sequence == origin]
+        found = found or await self._store.read_stream(stream, after=origin - 1, limit=1)
+        if not found or found[0].sequence != origin:
+            # The shard's previous owner has removed it meanwhile.
+            return None
+        if found[0].type not in ORIGIN_NAMES:
+            raise JournalCorrupt(f"Event {origin} of {stream} is listed as a deletion or checkpoint, but is neither.")
+        is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
+        events = [event for event in events if event.sequence <= origin]
+        needless = await self._count_needless(events)
+        cut = _cut(events, needless)
+        before = POSITION_MASK if is_end else events[cut].position
+        outcomes = await self._removing.read_outcomes(stream, after=0, before=before, limit=_RECORDS_AT_ONCE)
+        free = [record for record in outcomes if not await self._is_needed(record)]
+        has_all = len(free) == len(outcomes) < _RECORDS_AT_ONCE
+
+        # A recovery that reads several pages could take the first for the whole stream, so those go in two steps.
+        is_small = len(events) == 1 or sum(len(event.payload) for event in events) <= _SMALL_BYTES
+        if is_end and has_all and is_small and needless == len(events):
+            return Removal(shard, epoch, stream, events[-1].position, gaps_of(events + free), origin, whole=True)
+        completes = has_all and not is_end and events[cut].sequence == origin
+        if not (cut or free or completes):
+            return None
+        first_kept = events[cut]
+        gaps = gaps_of(events[:cut] + free)
+        return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
+
+    async def _count_needless(self, events: Sequence[Recorded]) -> int:
+        for count, event in enumerate(events):
+            if await self._is_needed(event):
+                return count
+        return len(events)
+
+    async def _is_needed(self, record: Recorded, *, by_waiting_runs: bool = False) -> bool:
+        """A waiting run has stored the outcomes of all its steps, so it repeats none, but it may await a result."""
+        if record.key is None:
+            return False
+        metadata = decode_metadata(record.metadata)
+        is_step = len(record.key) == _STEP_KEY_CHARS and "/" in metadata.causation == metadata.correlation
+        if not is_step:
+            return record.time_us >= self._keys_since_us
+        run = await self._open_run(metadata.causation, record.time_us)
+        return run is not None and (by_waiting_runs or not run.is_waiting)
+
+    async def _open_run(self, stream: str, time_us: int) -> _OpenRun | None:
+        """The run, if it is open and has not begun anew since that time."""
+        if stream in self._runs:
+            run = self._runs[stream]
+        else:
+            state = await stored_state(self._store, RunHistory, stream)
+            run = _OpenRun(state.began_us, state.phase == Phase.WAITING) if state.phase and not state.is_over else None
+            if len(self._runs) >= _RUNS_CACHED_MAX:
+                self._runs.clear()
+            self._runs[stream] = run
+        return run if run is not None and run.began_us <= time_us + self._skew_us else None
+
+
+def _cut(events: Sequence[Recorded], needless: int) -> int:
+    """The number of events to remove. The rest starts at an origin, unless a history is too long for one removal."""
+    most = min(needless, len(events) - 1)
+    at_origin = max((n for n in range(most + 1) if events[n].type in ORIGIN_NAMES), default=0)
+    return at_origin or (most if most == len(events) - 1 else 0)
