@@ -115,7 +115,7 @@ check: $(VENV)/.ready-to-develop
 	PATH="$(abspath $(VENV))/programs/nodejs/bin:$$PATH" $(BIN)/python -m pyright --pythonpath $(BIN)/python
 
 docs: $(VENV)/.ready-to-develop
-	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --doctree-dir build/docs/doctrees docs build/docs/html
+	$(BIN)/python -m sphinx --jobs auto --quiet --fail-on-warning --fresh-env --doctree-dir build/docs/doctrees docs build/docs/html
 
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)

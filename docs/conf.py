@@ -21,7 +21,7 @@ autodoc_member_order = "bysource"
 autodoc_inherit_docstrings = False
 napoleon_use_ivar = True
 add_module_names = False
-python_maximum_signature_line_length = 90
+python_maximum_signature_line_length = 130
 toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"

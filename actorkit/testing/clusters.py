@@ -201,13 +201,13 @@ class SimulatedCluster:
 class SimulatedClusters:
     """Makes the cluster of one test. The fixture ``simulated_cluster`` is one::
 
-    async def test_a_pool_survives(simulated_cluster: SimulatedClusters) -> None:
-        cluster = await simulated_cluster(Pool, nodes=2, swarm_s=20.0)
-        pool = cluster.get(Pool, "p")
-        reserved = await cluster.surely(lambda: pool.reserve.options(idempotency_key="k")(3))
-        cluster.crash("node-1")
-        await cluster.heal()
-        assert await cluster.surely(pool.free) == 7
+        async def test_a_pool_survives(simulated_cluster: SimulatedClusters) -> None:
+            cluster = await simulated_cluster(Pool, nodes=2, swarm_s=20.0)
+            pool = cluster.get(Pool, "p")
+            reserved = await cluster.surely(lambda: pool.reserve.options(idempotency_key="k")(3))
+            cluster.crash("node-1")
+            await cluster.heal()
+            assert await cluster.surely(pool.free) == 7
     """
 
     def __init__(self, seed: int = 0, *, repeat: str = "") -> None:
