@@ -88,7 +88,6 @@ __all__ = [
     "SimulationEscape",
     "SimulationStuck",
     "StepFailed",
-    "SubjectErased",
     "Unavailable",
     "UndecodableEvent",
     "UndecodableMessage",
@@ -97,7 +96,6 @@ __all__ = [
     "UnknownMessage",
     "UpdateRefused",
     "ValueTooLarge",
-    "VaultError",
     "VersionNotReached",
     "WireError",
 ]
@@ -382,17 +380,6 @@ class ActorStopped(ActorkitError):
 
     def __str__(self) -> str:
         return f"The actor {self.path} has stopped, so the message was not handled."
-
-
-class VaultError(ActorkitError):
-    """A `Vault` cannot be used, or cannot open a value: a database or a key is missing, unreachable or wrong.
-
-    You will *not* get it for an erased value: `Vault.open` returns `None` then.
-    """
-
-
-class SubjectErased(ActorkitError):
-    """`Vault.seal` was called for a subject that has been erased. Erasure is permanent, so a retry fails too."""
 
 
 class VersionNotReached(ActorkitError, LookupError):

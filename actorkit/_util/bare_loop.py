@@ -6,9 +6,12 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from enum import Enum
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple, Unpack
 
 __all__ = ["BareLoop", "InlineExecutor", "Reach"]
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class Reach(Enum):
@@ -42,7 +45,7 @@ class BareLoop(asyncio.AbstractEventLoop):
         """The error for whoever asks for something that there is not."""
         raise NotImplementedError
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+    def run_in_executor(self, executor: Any, func: Callable[[Unpack[Ts]], T], *args: *Ts) -> asyncio.Future[T]:
         if not isinstance(executor, InlineExecutor):
             raise self.refusal("loop.run_in_executor", Reach.THREADS)
         future = self.create_future()

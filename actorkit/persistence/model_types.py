@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 import sys
-from collections.abc import Callable
 from datetime import date, datetime
 from functools import cache
 from types import GenericAlias, NoneType, UnionType
@@ -12,7 +11,6 @@ from typing import (
     Annotated,
     Any,
     ClassVar,
-    Final,
     Literal,
     TypeVar,
     Union,
@@ -28,13 +26,11 @@ from msgspec import NODEFAULT
 __all__ = ["Choice", "Foreign", "field_type", "generic_base", "is_model", "is_same_model", "name_of", "storable"]
 
 
-def _is_model(cls: Any) -> bool:
+@cache
+def is_model(cls: Any) -> bool:
+    """True if this is a subclass of ``pydantic.BaseModel``."""
     main = sys.modules.get("pydantic.main")
     return main is not None and isinstance(cls, type) and not get_args(cls) and issubclass(cls, main.BaseModel)
-
-
-is_model: Final[Callable[[Any], bool]] = cache(_is_model)
-"""True if this is a subclass of ``pydantic.BaseModel``."""
 
 
 def is_same_model(one: Any, other: Any) -> bool:
@@ -116,7 +112,7 @@ class _Rewriter:
         is_unchanged = all(part is before for part, before in zip(parts, given, strict=True))
         if origin in (Union, UnionType):
             return declared if is_unchanged and not _needs_choice(parts) else _union(parts)
-        return declared if is_unchanged else GenericAlias(origin, parts)
+        return declared if is_unchanged else GenericAlias(cast("Any", origin), parts)
 
     def _struct(self, cls: Any) -> None:
         hints = get_type_hints(cls, include_extras=True)
@@ -165,7 +161,7 @@ class _FieldRewriter(_Rewriter):
         if not isinstance(base, type):
             return super().type(declared)
         if issubclass(base, pydantic.Secret | pydantic.SecretStr | pydantic.SecretBytes):
-            raise TypeError("it is a secret, and the journal would hold it as plain text. Declare Sealed[...]")
+            raise TypeError("it is a secret, and the journal would hold it as plain text. Store a reference to it")
         if self._enum_values and issubclass(base, enum.Enum):
             return cast("Any", Literal)[tuple(member.value for member in base)]
         return _plain_types().get(base) or super().type(declared)

@@ -1,7 +1,7 @@
 """Pydantic AI agents in workflows: each model request and tool call is a step. Needs ``actorkit[pydantic-ai]``.
 
 Start with ``durable``, the capability. ``steps`` runs and retries its operations, ``failures`` stores their errors,
-``streaming`` publishes the model's text, and ``waiting`` waits for answers from outside.
+``usage`` stores the usage of tools, ``streaming`` publishes the model's text, and ``waiting`` waits for answers.
 """
 
 from importlib.util import find_spec

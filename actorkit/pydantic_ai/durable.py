@@ -12,13 +12,16 @@ from pydantic_ai.capabilities import WrapRunHandler
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BaseDurabilityCapability,
+    BoundDurableOperation,
     DurabilityEngineSpec,
+    DurableOperation,
     DurableOperationBackend,
     DurableOperationId,
     EventStreamHandlerId,
     ExternalEventWaiter,
     JournalCallableOperationBackend,
     RoleBasedOperationConfig,
+    ToolsetCallToolId,
     replay_scope,
 )
 from pydantic_ai.models import Model
@@ -27,6 +30,7 @@ from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import ConfigurationError
 from actorkit.pydantic_ai.steps import run_operation
 from actorkit.pydantic_ai.streaming import publish_text
+from actorkit.pydantic_ai.usage import ToolCallWithUsage
 from actorkit.pydantic_ai.waiting import SignalWaiter
 from actorkit.workflow.run import current_run, in_workflow
 from actorkit.workflow.scope import current_attempt
@@ -117,6 +121,11 @@ class _Backend(JournalCallableOperationBackend[int]):
         config = RoleBasedOperationConfig(model=attempts, event=attempts, capability=attempts, tool=attempts)
         super().__init__(agent_name=agent, default_model_id=default_model, config=config)
         self._skips_events = skips_events
+
+    def bind(self, operation: DurableOperation[Any, Any, Any]) -> BoundDurableOperation[Any, Any, Any]:
+        if isinstance(operation.operation_id, ToolsetCallToolId):
+            return ToolCallWithUsage(operation, super().bind)
+        return super().bind(operation)
 
     async def execute(
         self,

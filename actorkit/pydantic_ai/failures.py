@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from pydantic_ai.durable_exec import ExternalEventError, is_non_retryable
 from pydantic_ai.exceptions import (
@@ -113,5 +113,5 @@ def _name(cls: type[Any]) -> str:
 
 def _subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:
     yield cls
-    for each in cast("list[type[Exception]]", cls.__subclasses__()):
+    for each in cls.__subclasses__():
         yield from _subclasses(each)

@@ -27,10 +27,7 @@ class StepFunction(Generic[P, R]):
 
     def __init__(self, function: Callable[P, Any], *, name: str, attempts: int | None, timeout_s: float | None) -> None:
         is_async = inspect.iscoroutinefunction(function)
-        is_plain = (inspect.isfunction(function) or inspect.ismethod(function)) and not (
-            inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
-        )
-        if not is_async and not is_plain:
+        if not is_async and not _is_plain(function):
             raise DeclarationError(
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)"
             )
@@ -50,7 +47,7 @@ class StepFunction(Generic[P, R]):
         self._needs = injected_parameters(function)
         stored = _without(function, set(self._needs)) if self._needs else function
         self.signature = Signature(function.__module__, stored, visible_names(function), bound=False)
-        update_wrapper(self, function)
+        update_wrapper(self, self.function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
@@ -82,6 +79,12 @@ class StepFunction(Generic[P, R]):
         result = await in_thread(partial(function, *args, **kwargs))
         # A plain decorator around an async function returns a coroutine.
         return cast("R", await result if inspect.iscoroutine(result) else result)
+
+
+def _is_plain(function: object) -> bool:
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        return False
+    return inspect.isfunction(function) or inspect.ismethod(function)
 
 
 def _without(function: Callable[..., Any], names: set[str]) -> Callable[..., Any]:
@@ -130,9 +133,8 @@ def step(
     step. It cannot be interrupted: a cancellation waits until it returns, and it cannot have ``timeout_s``. A parameter
     with the default ``inject(...)`` gets a dependency, and is not stored.
     """
-    if function is not None:
-        return StepFunction(function, name=name, attempts=attempts, timeout_s=timeout_s)
-    return partial(StepFunction, name=name, attempts=attempts, timeout_s=timeout_s)
+    make: Any = partial(StepFunction, name=name, attempts=attempts, timeout_s=timeout_s)
+    return make if function is None else make(function)
 
 
 def step_key() -> str:

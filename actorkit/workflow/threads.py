@@ -100,9 +100,9 @@ def _call(function: Callable[[], T]) -> T:
         raise RuntimeError("the function raised StopIteration") from error
 
 
-def _on_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], *args: object) -> None:
+def _on_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: object) -> None:
     """Calls ``function`` on the loop and waits for it, so that a fast thread cannot flood the loop."""
-    done: Future[None] = Future()
+    done: Future[object] = Future()
 
     def call() -> None:
         try:

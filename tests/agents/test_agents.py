@@ -398,3 +398,28 @@ async def test_a_tool_that_is_not_durable_runs_in_the_workflow_function(actor_sy
     await run.signal(Approval("eve"))
     assert await run.result() == "m says helper says task for eve"
     assert effects == ["m 0", "helper 0", "m 1"]
+
+
+async def test_a_replay_has_the_retries_and_the_usage_that_tools_have_caused(actor_system, runs):
+    helper = Agent(model(name="helper"))
+    agent = agent_of(model(("delegate", {"task": ""}), ("delegate", {"task": "count"})))
+
+    @agent.tool
+    async def delegate(ctx: RunContext, task: str) -> str:
+        if not task:
+            raise ModelRetry("name a task")
+        return (await helper.run(task, usage=ctx.usage)).output
+
+    @runs
+    async def _(run):
+        result = await agent.run("hi")
+        await act(repr(result.usage))  # Another usage on replay would hold the run.
+        await run.wait(Approval)
+        return f"{result.output} in {result.usage.requests} requests"
+
+    run = (await actor_system()).get(any_run, "r")
+    await run.start()
+    await reaches(run, "waiting")
+    await run.signal(Approval())
+    assert await run.result() == "m says helper says count in 4 requests"
+    assert effects[:-1] == ["m 0", "m 1", "helper 0", "m 2"]

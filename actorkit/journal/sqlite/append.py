@@ -101,10 +101,7 @@ class SqliteAppender:
         except sqlite3.IntegrityError as error:
             self.forget()
             db.execute("ROLLBACK TO alone")
-            result = JournalCorrupt(
-                f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
-                "journal verify`."
-            )
+            result = JournalCorrupt(f"{append.stream}: a record is there already that nobody was to write: {error}")
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
         db.execute("RELEASE alone")
         return result
