@@ -199,7 +199,9 @@ class SimulatedCluster:
 
 
 class SimulatedClusters:
-    """Makes the cluster of one test. The fixture ``simulated_cluster`` is one::
+    """Makes the cluster of one test.
+
+    The fixture ``simulated_cluster`` is one::
 
         async def test_a_pool_survives(simulated_cluster: SimulatedClusters) -> None:
             cluster = await simulated_cluster(Pool, nodes=2, swarm_s=20.0)
