@@ -19,6 +19,7 @@ from actorkit.call_context import context, current_context
 from actorkit.client import Client
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
+from actorkit.erasure import Erasure, Vault
 from actorkit.errors import (
     ActorkitError,
     CallError,
@@ -41,6 +42,7 @@ from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_range, by_window
 from actorkit.persistence.origins import Deleted
 from actorkit.persistence.published import published
+from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
 from actorkit.schedules import Cron, Schedule
@@ -66,6 +68,7 @@ __all__ = [
     "Debounce",
     "Deleted",
     "Dependency",
+    "Erasure",
     "Event",
     "EventEnvelope",
     "HandlerFailed",
@@ -85,10 +88,12 @@ __all__ = [
     "RunReference",
     "RunTerminated",
     "Schedule",
+    "Sealed",
     "State",
     "StepFailed",
     "SystemSettings",
     "Unavailable",
+    "Vault",
     "View",
     "Workflow",
     "added",

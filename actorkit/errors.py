@@ -88,6 +88,7 @@ __all__ = [
     "SimulationEscape",
     "SimulationStuck",
     "StepFailed",
+    "SubjectErased",
     "Unavailable",
     "UndecodableEvent",
     "UndecodableMessage",
@@ -96,6 +97,7 @@ __all__ = [
     "UnknownMessage",
     "UpdateRefused",
     "ValueTooLarge",
+    "VaultError",
     "VersionNotReached",
     "WireError",
 ]
@@ -380,6 +382,17 @@ class ActorStopped(ActorkitError):
 
     def __str__(self) -> str:
         return f"The actor {self.path} has stopped, so the message was not handled."
+
+
+class VaultError(ActorkitError):
+    """A `Vault` cannot be used, or cannot open a value: a database or a key is missing, unreachable or wrong.
+
+    You will *not* get it for an erased value: `Vault.open` returns `None` then.
+    """
+
+
+class SubjectErased(ActorkitError):
+    """`Vault.seal` was called for a subject that has been erased. Erasure is permanent, so a retry fails too."""
 
 
 class VersionNotReached(ActorkitError, LookupError):

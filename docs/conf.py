@@ -3,22 +3,21 @@
 import sys
 from pathlib import Path
 
-sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent)]
+sys.path.insert(0, str(Path(__file__).parent.parent))
 
-import actorkit  # noqa: E402
+import actorkit
 
 project = "actorkit"
 author = "The actorkit authors"
 version = release = actorkit.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "_ext"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "docs._ext"]
 exclude_patterns = ["_ext"]
 myst_heading_anchors = 4
 smartquotes = False  # it would turn the "--" of an option into a dash
 default_role = "code"
 
 autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
 autodoc_inherit_docstrings = False
 napoleon_use_ivar = True
 add_module_names = False

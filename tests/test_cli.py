@@ -36,7 +36,7 @@ async def command(*arguments: str) -> Result:
 
 async def test_members_and_shards_are_found_through_the_journal(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/boxes.db"
-    assert "there is no journal" in (await command("members", "--journal", url)).output
+    assert "no journal" in (await command("members", "--journal", url)).output
     async with ActorSystem(url, name="n1", shards=8, labels={"http": "127.0.0.1:8080"}) as system:
         await system.served()
         async with ActorSystem(url, name="job", owns=False, operations="127.0.0.1:0") as job:
@@ -120,7 +120,7 @@ async def test_a_backup_has_what_was_answered_and_is_put_back(tmp_path: Path) ->
         assert made.exit_code == 0, made.output
         assert "already" in (await command("journal", "backup", url, str(backup))).output
         await bob.take("two")
-        assert "stop them first" in (await command("journal", "restore", url, str(backup))).output
+        assert "Nodes are using" in (await command("journal", "restore", url, str(backup))).output
         generation = system.store.generation
     # As after a kill: a log file that belongs to what was there.
     (tmp_path / "boxes.db-wal").write_bytes(b"left over")
@@ -306,7 +306,7 @@ async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, reques
     for missing in ("check", "upgrade", "forms"):
         refused = await command("journal", missing, url)
         assert refused.exit_code == 1
-        assert "`actorkit journal init` makes one" in refused.output
+        assert "`actorkit journal init`" in refused.output
     for _ in range(2):
         assert (await command("journal", "init", url, "--shards", "8")).output == "The journal has 8 shards.\n"
     for fitting in ("check", "upgrade"):
@@ -317,7 +317,7 @@ async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, reques
 async def test_a_journal_is_copied(tmp_path: Path, postgres: PostgresServer) -> None:
     places = f"sqlite:///{tmp_path}/pools.db", f"{postgres.url}&schema={postgres.new_schema()}"
     missing = (await command("journal", "copy", *places)).output
-    assert "there is no journal" in missing
+    assert "no journal" in missing
     assert len(missing.splitlines()) == 1, "nothing is shown of the progress of what has not begun"
     async with ActorSystem(places[0]) as system:
         await system.get(Box, "bob").open()
@@ -328,13 +328,13 @@ async def test_a_journal_is_copied(tmp_path: Path, postgres: PostgresServer) -> 
     assert copied.exit_code == 0, copied.output
     async with ActorSystem(places[1]) as system:
         assert await system.get(Box, "bob").came() == ["one"]
-    assert "a copy of it that is complete" in (await command("journal", "copy", *places)).output
+    assert "finished copy" in (await command("journal", "copy", *places)).output
 
 
 async def test_messages_are_those_of_a_journal_that_is_there(tmp_path: Path) -> None:
     missing = await messages(tmp_path, "list")
     assert missing.exit_code == 1
-    assert f"there is no journal {tmp_path}/boxes.db" in missing.output
+    assert f"no journal {tmp_path}/boxes.db" in missing.output
     assert not (tmp_path / "boxes.db").exists()
     assert "in-memory" in (await command("messages", "list", "--journal", "memory://")).output
     (tmp_path / "boxes.db").write_text("something else, and long enough to be taken for a file of SQLite" * 20)

@@ -102,6 +102,31 @@ async def test_readers_share_reads_and_idle_ones_hardly_read(actor_system, monke
     assert len(reads) <= 4
 
 
+async def test_an_event_committed_during_a_read_is_not_held_back(actor_system, monkeypatch):
+    system = await actor_system(FollowedDiary)
+    diary, read_stream, late = system.get(FollowedDiary, "d"), system.store.read_stream, [1]
+    await diary.count()
+
+    async def slow_read(*args, **kwargs):
+        page = await read_stream(*args, **kwargs)
+        if late:
+            await diary.note(numbers=[late.pop()])
+        return page
+
+    monkeypatch.setattr(system.store, "read_stream", slow_read)
+    assert numbers(await asyncio.wait_for(take(system.events(FollowedDiary, "d"), 1), 0.1)) == [1]
+
+
+async def test_a_slow_reader_falls_behind_a_burst_and_catches_up_without_holding_back_a_fast_one(actor_system):
+    system = await actor_system(FollowedDiary)
+    slow = system.events(FollowedDiary, "d")
+    first = asyncio.ensure_future(anext(slow))
+    fast = asyncio.ensure_future(take(system.events(FollowedDiary, "d"), 500))
+    await asyncio.gather(*(system.get(FollowedDiary, "d").note(numbers=[number]) for number in range(500)))
+    assert numbers(await asyncio.wait_for(fast, 0.1)) == list(range(500))
+    assert numbers([await first, *await take(slow, 499)]) == list(range(500))
+
+
 async def test_a_cancelled_reader_frees_its_place_and_does_not_disturb_another(actor_system):
     settings = replace(ALONE, sharding=replace(ALONE.sharding, followed_max_entities=1))
     system = await actor_system(FollowedDiary, settings=settings)

@@ -17,9 +17,7 @@ import pytest
 from tests.processes.ports import free_port
 
 PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "web-frameworks.md").read_text()
-TICKETS, WITH_PYDANTIC, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(
-    r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL
-)
+TICKETS, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 
 
 @asynccontextmanager

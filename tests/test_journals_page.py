@@ -1,9 +1,8 @@
-"""What ``docs/how-to/postgresql.md`` says of roles, backups and posted commands works as it stands there."""
+"""The pages on PostgreSQL roles, backups and the SQL inbox work as written."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 import sqlite3
 import subprocess
 import sys
@@ -17,11 +16,11 @@ from click.testing import CliRunner
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.cli.main import main
+from tests.docs.pages import blocks
 from tests.postgres import PostgresServer
 
-PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "postgresql.md").read_text()
-SQL_BLOCKS = re.findall(r"^```sql\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
-PYTHON_BLOCKS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+SQL_BLOCKS = [*blocks("how-to/postgresql.md", "sql"), *blocks("how-to/commands-from-sql.md", "sql")]
+PYTHON_BLOCKS = blocks("how-to/commands-from-sql.md")
 
 
 class Reserved(Event):

@@ -134,9 +134,9 @@ async def test_what_is_too_large_is_refused_with_its_size_and_the_bound_wherever
     assert await scribe.take("x" * (largest - 6)) == largest - 6
     assert len(await scribe.write(largest)) == len(await scribe.read(largest)) == largest
     for call in (scribe.read, scribe.write, scribe.refuse):
-        with pytest.raises(HandlerFailed, match=r"too large: 10000\d\d bytes .* at most 1000000"):
+        with pytest.raises(HandlerFailed, match=r"too large: 10000\d\d bytes .* 1000000"):
             await call(TOO_LARGE)
-    with pytest.raises(TypeError, match=r"Scribe\.take: .* too large: 1000012 bytes .* at most 1000000"):
+    with pytest.raises(TypeError, match=r"Scribe\.take: .* too large: 1000012 bytes .* 1000000"):
         scribe.take("x" * TOO_LARGE)
     assert await scribe.written() == 2
 
@@ -184,7 +184,7 @@ async def test_a_published_value_is_shown_on_every_node_or_the_command_fails_wit
             poster = system.get(Poster, f"p{number}")
             largest = "x" * (PUBLISHED_MAX_BYTES - 4)
             assert await poster.add(largest) == 1
-            with pytest.raises(HandlerFailed, match=r"what notes publishes is too large: 65526 bytes .* at most 65525"):
+            with pytest.raises(HandlerFailed, match=r"value of notes.* 65526 bytes .* 65525"):
                 await poster.add("")
             for reader in systems:
                 await reader.view(Poster.notes).wait_for(f"p{number}", version=1, deadline_s=20)

@@ -70,7 +70,7 @@ async def test_another_loop_in_another_thread_is_refused_before_anything_is_done
     listener = system.spawn(Listener)
     account = system.get(Account, "a")
     await system.view(Account.total).wait_for("a", version=1, deadline_s=5)
-    with pytest.raises(RuntimeError, match=r"nothing was done: hand it over, as in asyncio\.run_coroutine_threadsafe"):
+    with pytest.raises(RuntimeError, match=r"Nothing was done.*asyncio\.run_coroutine_threadsafe"):
         await asyncio.to_thread(asyncio.run, awaited(lambda: WAYS[way](system, listener)))
     assert await account.balance() == 1
     assert await listener.ask(5) == [5]
@@ -89,7 +89,7 @@ async def test_a_thread_without_a_loop_is_refused_too(system: ActorSystem, way: 
         if asyncio.iscoroutine(step):
             step.send(None)
 
-    with pytest.raises(RuntimeError, match="nothing was done"):
+    with pytest.raises(RuntimeError, match="Nothing was done"):
         await asyncio.to_thread(attempt)
     assert await system.get(Account, "a").balance() == 1
     assert await listener.ask(5) == [5]

@@ -16,16 +16,17 @@ import pytest
 from actorkit.journal.sqlite import SqliteJournal
 from examples.capacity_service.tokens import decode_token
 from tests.capacity_service.service import serving, settings
+from tests.docs.pages import blocks
 
 PROJECT = Path(__file__).parent.parent
 README = (PROJECT / "README.md").read_text()
-SHELL_BLOCKS = re.findall(r"^```sh\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+SERVICE = (PROJECT / "examples" / "capacity_service" / "README.md").read_text()
+SHELL_BLOCKS = re.findall(r"^```sh\n(.*?)^```$", SERVICE, re.MULTILINE | re.DOTALL)
 PYTHON_BLOCKS = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 TUTORIAL = (PROJECT / "docs" / "tutorials" / "entities.md").read_text()
 TESTING = (PROJECT / "docs" / "how-to" / "testing.md").read_text()
 TESTING_BLOCKS = re.findall(r"^```python\n(.*?)^```$", TESTING, re.MULTILINE | re.DOTALL)
-WORKFLOWS = (PROJECT / "docs" / "reference" / "workflows.md").read_text()
-WORKFLOW_BLOCKS = re.findall(r"^```python\n(.*?)^```$", WORKFLOWS, re.MULTILINE | re.DOTALL)
+WORKFLOW_BLOCKS = blocks("tutorials/workflows.md")
 TUTORIAL_BLOCKS = re.findall(r"^```python\n(.*?)^```$", TUTORIAL, re.MULTILINE | re.DOTALL)
 
 
@@ -48,7 +49,7 @@ def test_the_hello_world_runs_as_written_and_remembers(tmp_path: Path) -> None:
     first, second, third = (output_of(block, tmp_path) for _ in range(3))
     assert (first["free"], second["free"], third["free"]) == ("4", "1", "1")
     assert first["reserved"] != second["reserved"]
-    assert third["refused"] == "sold out"
+    assert third["rejected"] == "sold out"
     assert first["keyed"] == second["keyed"] == third["keyed"]
 
 
@@ -63,7 +64,7 @@ def test_the_tutorial_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -
     assert f"`totals: {runs[1]['totals']}`" in TUTORIAL
     for printed in runs:
         assert printed["then"] == "100"
-        assert printed["refused"] == "the account is closed 0"
+        assert printed["rejected"] == "the account is closed 0"
 
 
 async def test_a_hold_of_the_tutorial_is_released_although_nothing_ran_when_it_was_over(tmp_path: Path) -> None:
@@ -86,7 +87,7 @@ async def test_a_hold_of_the_tutorial_is_released_although_nothing_ran_when_it_w
 def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_time(tmp_path: Path) -> None:
     [block] = WORKFLOW_BLOCKS
     first, second = (output_of(block, tmp_path) for _ in range(2))
-    assert first == second == {"refused": "the card was declined", "free": "98"}
+    assert first == second == {"rejected": "the card was declined", "free": "98"}
 
 
 def test_the_testing_guide_is_a_test_module_that_passes(tmp_path: Path) -> None:
@@ -114,7 +115,7 @@ def test_the_message_in_the_testing_guide_is_the_one_that_is_given(tmp_path: Pat
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
-async def test_the_requests_in_the_readme_work_as_written(tmp_path: Path) -> None:
+async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Path) -> None:
     lines = [
         line for block in SHELL_BLOCKS for line in block.splitlines() if "curl" in line or line.startswith("token=")
     ]
@@ -135,7 +136,7 @@ async def test_the_requests_in_the_readme_work_as_written(tmp_path: Path) -> Non
 
 
 def test_every_test_that_the_guarantees_name_exists() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (PROJECT / "docs" / "explanation" / "guarantees.md").read_text()))
+    named = set(re.findall(r"`(test_\w+)`", (PROJECT / "docs" / "explanation" / "verification.md").read_text()))
     sources = [*(PROJECT / "tests").rglob("test_*.py"), *(PROJECT / "actorkit" / "testing").rglob("*.py")]
     existing = {name for path in sources for name in re.findall(r"def (test_\w+)\(", path.read_text())}
     assert named

@@ -143,7 +143,7 @@ async def test_a_release_that_does_not_know_all_of_a_call_does_nothing(tmp_path:
             for call in (hotel.welcome(LaterGuest("Ann", "a@b")), hotel.book("late", arrival=MIDNIGHT)):
                 [outcome] = await asyncio.gather(call, return_exceptions=True)
                 refused = type(outcome) is Unavailable
-                outcomes.add(outcome.why.rpartition("cannot take it: ")[2] if refused else str(outcome))
+                outcomes.add(outcome.why.rpartition("cannot accept the call: ")[2] if refused else str(outcome))
         assert outcomes == {
             "Ann a@b",
             "2026-06-18",

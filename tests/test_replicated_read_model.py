@@ -347,5 +347,5 @@ async def test_a_class_that_is_defined_after_the_start_is_not_replicated_and_say
             def balance(self) -> int:
                 return self.state.balance
 
-        with pytest.raises(ConfigurationError, match="import the module of its class before"):
+        with pytest.raises(ConfigurationError, match="defined after"):
             system.view(Stranger.balance)

@@ -21,9 +21,9 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 def elsewhere(what: str) -> RuntimeError:
     """Returns the error for what was tried on another loop, or on none."""
     return RuntimeError(
-        f"{what} belongs to another event loop than what runs here, so nothing was done: hand it over, as in "
+        f"Nothing was done, because {what} belongs to another event loop. Hand the call over, as in "
         "asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop) or "
-        "system.loop.call_soon_threadsafe(actor.tell, message). In a forked process, start the system after the fork"
+        "system.loop.call_soon_threadsafe(actor.tell, message). In a forked process, start the system after the fork."
     )
 
 

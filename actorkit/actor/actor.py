@@ -72,7 +72,7 @@ class Actor(Generic[M]):
         Raising ``Rejected`` refuses: the asker gets it as it is, and the actor goes on. Any other exception is a
         failure: the asker gets ``HandlerFailed``, and the parent's supervision decides.
         """
-        raise NotImplementedError(f"{type(self).__qualname__} has no receive")
+        raise NotImplementedError(f"{type(self).__qualname__} has no receive method. Define receive(self, message).")
 
     def signal(self, signal: Signal) -> Awaitable[None] | None:
         """System notices, such as ``Terminated``. They go before all waiting messages."""

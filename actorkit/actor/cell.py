@@ -165,7 +165,9 @@ class Cell(ActorContext):
                 result = await coroutine
         except TimeoutError as error:
             if limit.expired():
-                raise TimeoutError(f"it exceeded its time limit of {limit_s:g} s") from error
+                raise TimeoutError(
+                    f"The handler exceeded its time limit of {limit_s:g} s (ActorSettings.handler_limit_s)."
+                ) from error
             raise
         if self.task.cancelling():
             # The handler went on although it was cancelled; but it was the last one.
@@ -310,17 +312,19 @@ class Cell(ActorContext):
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
         if self.mailbox.closed:
-            raise ConfigurationError(f"{self.path} has stopped, or is about to: it cannot have children any more")
+            raise ConfigurationError(f"{self.path} has stopped or is stopping, so it cannot spawn children.")
         if name is None:
             self._names += 1
             name = f"${self._names}"
         elif not name or "/" in name or name.startswith("$"):
-            raise ConfigurationError(f"{name!r} is no name for an actor: it may not be empty, hold a / or begin with $")
+            raise ConfigurationError(
+                f"{name!r} is not a valid actor name. Use a non-empty name that has no / and does not begin with $."
+            )
         if name in self.living:
-            raise ConfigurationError(f"there is an actor named {name!r} under {self.path}: choose another name")
+            raise ConfigurationError(f"{self.path} already has a child named {name!r}. Choose another name.")
         capacity = self.surroundings.settings.mailbox_max if mailbox is None else mailbox
         if capacity < 1:
-            raise ConfigurationError(f"a mailbox has room for at least one message, not {capacity}")
+            raise ConfigurationError(f"A mailbox must have room for at least one message, not {capacity}.")
         path = ActorPath(f"{self.path.rstrip('/')}/{name}")
         child = self.living[name] = Cell(self.surroundings, path, self, factory, capacity)
         return child.self_ref
@@ -329,7 +333,7 @@ class Cell(ActorContext):
         if ref is None:
             ref = self.self_ref
         elif ref is not self.self_ref and not self._is_parent_of(ref):
-            raise ConfigurationError(f"{self.path} can stop itself and its children, not {ref.path}")
+            raise ConfigurationError(f"{self.path} can stop only itself and its children, not {ref.path}.")
         ref.mailbox.close()
 
     def _is_parent_of(self, ref: ActorRef[Any]) -> bool:
@@ -350,7 +354,7 @@ class Cell(ActorContext):
 
     def stash(self) -> None:
         if self._current is NOTHING:
-            raise RuntimeError(f"{self.path} handles no message that could be put aside")
+            raise RuntimeError(f"{self.path} is not handling a message. Call stash() only inside receive.")
         self.mailbox.stash(self._current)
         self._current = NOTHING
 

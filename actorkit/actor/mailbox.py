@@ -50,7 +50,7 @@ class Ask(msgspec.Struct, eq=False):
     def expire(self) -> None:
         path = self.mailbox.path
         if self.running:
-            self.fail(OutcomeUnknown(path, "its handler had not ended at the deadline"))
+            self.fail(OutcomeUnknown(path, "its handler had not finished at the deadline"))
         else:
             self.mailbox.has_expired = True
             self.fail(Unavailable(path, "the message was still waiting in the mailbox at the deadline"))

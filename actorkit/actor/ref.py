@@ -107,6 +107,6 @@ class ActorRef(Generic[M]):
 def _too_early(path: str) -> RuntimeError:
     """Explain to an entity's command why it cannot reach a plain actor."""
     return RuntimeError(
-        f"a command sends to entities only, with self.send(...): a message to the plain actor {path} would leave "
-        "before the command is durable. Whoever calls the command can send it, once the reply is there"
+        f"A command cannot send to the plain actor {path}, because the message would leave before the command is "
+        "durable. Use self.send(...) to an entity, or let the command's caller send it after the reply."
     )

@@ -57,7 +57,7 @@ class ActorRuntime:
         """Start an actor at the top of the tree, as ``ActorContext.spawn`` starts a child."""
         check_loop(self._surroundings.loop, "an actor")
         if self._closing:
-            raise ConfigurationError(f"{self.name} takes no new actors: it is stopping, or has stopped")
+            raise ConfigurationError(f"{self.name} is stopping or has stopped, so it cannot spawn actors.")
         if self._guardian is None:
 
             class Guardian(Actor[Any]):

@@ -73,11 +73,11 @@ class SupervisionStrategy:
 
     def __post_init__(self) -> None:
         if not 0 <= self.backoff_min_s <= self.backoff_max_s:
-            raise ValueError("0 <= backoff_min_s <= backoff_max_s must hold")
+            raise ValueError("backoff_min_s and backoff_max_s must satisfy 0 <= backoff_min_s <= backoff_max_s.")
         if not 0 <= self.jitter < 1 or self.restarts_max < 0 or self.window_s <= 0:
-            raise ValueError("0 <= jitter < 1, restarts_max >= 0 and window_s > 0 must hold")
+            raise ValueError("The strategy must satisfy 0 <= jitter < 1, restarts_max >= 0 and window_s > 0.")
         if self.exhausted not in (Directive.STOP, Directive.ESCALATE):
-            raise ValueError("exhausted is Directive.STOP or Directive.ESCALATE")
+            raise ValueError("exhausted must be Directive.STOP or Directive.ESCALATE.")
 
 
 class RestartHistory(NamedTuple):

@@ -65,7 +65,7 @@ class Timers:
         Raises ``Overloaded`` if the actor has as many timers as it may, ``ValueError`` on a negative delay.
         """
         if delay_s < 0:
-            raise ValueError(f"a delay cannot be negative: {delay_s}")
+            raise ValueError(f"A timer's delay cannot be negative, but it is {delay_s}.")
         self._start(name, delay_s, None, message)
 
     def every(self, name: str, interval_s: float, message: Any) -> None:
@@ -75,7 +75,7 @@ class Timers:
         ``Overloaded`` if the actor has as many timers as it may, ``ValueError`` on an interval that is not positive.
         """
         if interval_s <= 0:
-            raise ValueError(f"an interval must be positive: {interval_s}")
+            raise ValueError(f"A timer's interval must be positive, but it is {interval_s}.")
         self._start(name, interval_s, interval_s, message)
 
     def cancel(self, name: str) -> None:

@@ -13,6 +13,7 @@ from actorkit.cli._compat import drain, members, shards
 from actorkit.cli.console import console
 from actorkit.cli.demo import demo
 from actorkit.cli.entities import entities, history
+from actorkit.cli.erasure import erase, erasures
 from actorkit.cli.journal import journal
 from actorkit.cli.limits import limits
 from actorkit.cli.messages import messages
@@ -73,5 +74,7 @@ for command in (
     projection,
     letters,
     journal,
+    erase,
+    erasures,
 ):
     main.add_command(command)

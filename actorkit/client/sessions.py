@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # Its fork handler takes a lock. Ours is registered later, so it runs earlier.
+import concurrent.futures
+import importlib
 import os
 import selectors
 import threading
@@ -215,6 +216,8 @@ def _close_all() -> None:
 
 
 atexit.register(_close_all)
+# Its fork handler takes a lock that stopping needs. Ours is registered after it, and so runs before it.
+importlib.import_module("concurrent.futures.thread")
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(
         before=_before_fork,

@@ -30,7 +30,7 @@ _log = structlog.get_logger("actorkit.cluster")
 _INCARNATION_BYTES = 8
 _SAY_AGAIN_S = 60.0
 """The interval at which it is said that this node still joins."""
-_OWN_ADDRESS = "they take each other's connections: give each an address of its own (listen, advertise)"
+_OWN_ADDRESS = "These nodes receive each other's connections. Give each its own address, with listen= and advertise=."
 _GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
@@ -257,7 +257,7 @@ class Cluster:
             self._say_shared()
             if self._generation != self._store.generation:
                 self._generation = self._store.generation
-                core.over = "a standby has taken the store over, and may lack what this node has in memory"
+                core.over = "a standby has taken over the store, and may lack commits that this node has seen"
             if core.over is None:
                 self._valid_until_s = asked_s + self._settings.lease_s * (1 - self._settings.clock_rate_error)
                 self._owner.confirmed()
@@ -327,7 +327,7 @@ class Cluster:
         """Treats a crash of the membership task as fatal: without it this node would not know the owners of shards."""
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("cluster.crashed", exc_info=error)
-            self._fatal(JournalFailed(f"membership crashed: {error!r}"))
+            self._fatal(JournalFailed(f"The membership task crashed with {error!r}. This process must exit."))
 
     # ---------------------------------------------------------------------------------------------------- telling
 

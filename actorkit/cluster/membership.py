@@ -143,9 +143,9 @@ class Membership:
         if self.myself.client:
             return ""
         if namesake is not None:
-            return f"{namesake} has its name, and has to be gone first"
+            return f"{namesake} has the same name, and must stop or expire first"
         waits = ", ".join(str(member) for member in self._unreached())
-        return f"it does not reach {waits}" if waits else "it is about to be up"
+        return f"it cannot reach {waits}" if waits else "it is almost ready"
 
     @property
     def shared_addresses(self) -> dict[str, tuple[str, ...]]:
@@ -217,7 +217,7 @@ class Membership:
         """Takes the store's answer to the last announcement."""
         me = str(self.myself.node)
         if all(each.member != me for each in present):
-            self.over = "the others have seen it stand still for as long as a lease lasts"
+            self.over = "the other nodes saw no heartbeat from it for a whole lease"
             return
         self._there = True
         unheard_s, self._heard_s = self._unheard_s, now_s

@@ -44,7 +44,8 @@ def check_finished(place: str, generation: int, copy_of: int) -> None:
     """Raises ``ConfigurationError`` for a copy that is not finished, unless ``copy_of`` is its mark."""
     if generation < 0 and generation != copy_of:
         raise ConfigurationError(
-            f"{place} is a copy of another journal, and not finished: run that `actorkit journal copy` again"
+            f"{place} is an unfinished copy of another journal. Run the same `actorkit journal copy` again to finish "
+            "it."
         )
 
 
@@ -107,7 +108,7 @@ def shards_of_new(wanted: int | None) -> int:
     if wanted is None:
         return SHARDS_DEFAULT
     if not 1 <= wanted <= _SHARDS_MAX:
-        raise ConfigurationError(f"a journal has 1 to {_SHARDS_MAX} shards, not {wanted}")
+        raise ConfigurationError(f"A journal must have 1 to {_SHARDS_MAX} shards, not {wanted}.")
     return wanted
 
 
@@ -121,7 +122,7 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
         if append.sends or append.reminders or append.lanes or append.settles or append.run:
             why = _owing_refusal(append, payload_max_bytes)
         elif not append.events and append.outcome is None:
-            why = "there is nothing to store: neither an event nor an outcome, nothing that is owed, and no run"
+            why = "there is nothing to store: the append has no event, outcome, message, reminder or run"
         if size_bytes > payload_max_bytes:
             why = _too_large(append, payload_max_bytes) or why
         if not 0 <= append.shard < shards:
@@ -137,7 +138,7 @@ def _too_large(append: Append, payload_max_bytes: int) -> str | None:
     parts = [(f"payload of {event.type}", event.payload) for event in append.events]
     for name, part in (*parts, ("metadata", append.metadata), ("outcome", append.outcome or b"")):
         if len(part) > payload_max_bytes:
-            return f"the {name} has {len(part)} bytes: at most {payload_max_bytes} are stored"
+            return f"the {name} has {len(part)} bytes, and payload_max_bytes is {payload_max_bytes}"
     return None
 
 
@@ -150,17 +151,19 @@ def _owing_refusal(append: Append, payload_max_bytes: int) -> str | None:
         return f"there are {len(sends)} messages: an append sends at most {_SENDS_MAX}"
     for sending in sends:
         if (size_bytes := len(sending.call)) > payload_max_bytes:
-            return f"the message to {sending.target} has {size_bytes} bytes: at most {payload_max_bytes} are stored"
+            return (
+                f"the message to {sending.target} has {size_bytes} bytes, and payload_max_bytes is {payload_max_bytes}"
+            )
     for name, at_us, call in append.reminders:
         if at_us < 0:
             return f"the reminder {name!r} is due before 1970"
         if len(call) > payload_max_bytes:
-            return f"the call of reminder {name!r} has {len(call)} bytes: at most {payload_max_bytes} are stored"
+            return f"the call of reminder {name!r} has {len(call)} bytes, and payload_max_bytes is {payload_max_bytes}"
     if settles is not None:
         if settles.name is not None and settles.sender != append.stream:
             return f"the reminder {settles.name!r} of {settles.sender} can only be settled by that stream"
         if settles.refusal is not None and len(settles.refusal) > payload_max_bytes:
-            return f"the refusal has {len(settles.refusal)} bytes: at most {payload_max_bytes} are stored"
+            return f"the rejection has {len(settles.refusal)} bytes, and payload_max_bytes is {payload_max_bytes}"
     if run is not None:
         for what, text, most in (
             ("phase", run.phase, _RUN_NAME_MAX_CHARS),

@@ -40,8 +40,8 @@ async def lag_of(primary: Store, replica: Store) -> Lag:
     now = await _heads(primary)
     if any(head > now[shard] for shard, head in replicated.items()) or await _differing(primary, replica, replicated):
         raise ConfigurationError(
-            "the replica has records that the primary lacks. Either the URLs are swapped, or the servers diverged in "
-            "a fail-over: `actorkit journal diff REPLICA PRIMARY` exports those records"
+            "The replica has records that the primary lacks. Either the URLs are swapped, or the servers diverged in a "
+            "fail-over. `actorkit journal diff REPLICA PRIMARY` exports those records."
         )
     first_missing = {shard: head + 1 for shard, head in replicated.items() if head < wanted[shard]}
     found = await _at(primary, first_missing)
@@ -69,7 +69,7 @@ async def lost_records(old: Store, new: Store) -> AsyncIterator[Recorded]:
 def _check_same_journal(one: Store, other: Store) -> None:
     if one.secret != other.secret:
         raise ConfigurationError(
-            "the URLs name two different journals: compare a journal only with a replica or a backup of itself"
+            "The URLs name two different journals. Compare a journal only with a replica or a backup of itself."
         )
 
 
@@ -117,7 +117,7 @@ async def _read(store: Store, ranges: Mapping[int, tuple[int, int]]) -> tuple[li
     for shard, (after, until) in ranges.items():
         if gaps.first_lost(shard, after, until, (record.position for record in records if record.shard == shard)):
             raise JournalUnavailable(
-                "records are missing below the end of a log. Either a server was restarted or rewound during the "
-                "comparison (try again), or its journal is damaged (run `actorkit journal verify`)"
+                "Records are missing below the end of a log. Either a server was restarted or rewound during the "
+                "comparison (try again), or its journal is damaged (run `actorkit journal verify`)."
             )
     return records, gaps

@@ -56,8 +56,8 @@ async def copy_journal(
     users = await _living_members(source)
     if users and not in_use:
         raise ConfigurationError(
-            f"{', '.join(users[:5])} use the journal: stop them, or copy the most of it now with --in-use, and the "
-            "rest when they have stopped"
+            f"These nodes use the journal: {', '.join(users[:5])}. Stop them first. Or copy most of it now with "
+            "--in-use, and the rest after they have stopped."
         )
     shards = await source.status()
     await _begin(source, target)
@@ -82,11 +82,13 @@ async def copy_journal(
     await _copy_tables(source, target, tables)
     await _compare(source, target, shards, tables | gaps, progress)
     if _written(await source.status()) != _written(shards):
-        raise JournalUnavailable("the journal was used while it was copied: stop who uses it, and copy the rest")
+        raise JournalUnavailable(
+            "The journal was used while it was copied. Stop its nodes, and run the copy again to finish it."
+        )
     if isinstance(source, InboxStore) and await source.last_posted():
         raise ConfigurationError(
-            "there are posted commands in the inbox of the journal, which are not copied: stop who posts them, let a "
-            "node take them in, and copy the rest"
+            "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
+            "node process them, and run the copy again."
         )
     await target.add_rows("head", [(shard.shard, shard.head) for shard in shards])
     await target.add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
@@ -109,7 +111,7 @@ async def _begin(source: KeptStore, target: KeptStore) -> None:
     if target.generation > 0:
         if any(shard.epoch for shard in await target.status()):
             raise ConfigurationError(
-                "there is another journal where this one is to be copied to, or a copy of it that is complete"
+                "The target already holds another journal, or a finished copy of this one. Choose an empty target."
             )
         await target.add_rows("meta", [(b"generation", mark)])
 
@@ -142,12 +144,12 @@ async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) ->
     async for after, rows in _pages(read, first, len(first)):
         if await read_copy(after, len(rows)) != rows:
             raise JournalCorrupt(
-                f"the copy differs from the journal in {name}, after {after}: delete it, and copy again"
+                f"The copy differs from the journal in {name}, after {after}. Delete the copy, and copy again."
             )
         count += len(rows)
         last = rows[-1][: len(first)]
     if await read_copy(last, 1):
-        raise JournalCorrupt(f"the copy has more than the journal in {name}: delete it, and copy again")
+        raise JournalCorrupt(f"The copy has more rows than the journal in {name}. Delete the copy, and copy again.")
     return count
 
 

@@ -175,7 +175,7 @@ class MemoryJournal:
 
     def _check_open(self) -> None:
         if not self._open:
-            raise JournalUnavailable("the journal is not open")
+            raise JournalUnavailable("The journal is not open. Call open() first.")
 
     # ------------------------------------------------------------------------------------------------------ journal
 

@@ -23,7 +23,7 @@ from actorkit.journal.sqlite import SqliteJournal
 
 __all__ = ["journal_from_url", "redact"]
 
-_THERE_ARE = "there are memory://, sqlite:///relative.db, sqlite:////absolute.db and postgresql://host/database"
+_THERE_ARE = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or postgresql://host/database."
 
 
 def journal_from_url(url: str) -> Store:
@@ -34,21 +34,25 @@ def journal_from_url(url: str) -> Store:
     try:
         parts = urlsplit(url)
     except ValueError:
-        raise ConfigurationError(f"the journal URL {shown!r} is malformed: {_THERE_ARE}") from None
+        raise ConfigurationError(f"The journal URL {shown!r} is malformed. {_THERE_ARE}") from None
     if parts.query or parts.fragment:
-        raise ConfigurationError(f"the journal URL {shown!r} has parameters, and this journal takes none: {_THERE_ARE}")
+        raise ConfigurationError(
+            f"The journal URL {shown!r} has parameters, and this kind of journal takes none. {_THERE_ARE}"
+        )
     if parts.scheme == "memory":
         if parts.netloc or parts.path.strip("/"):
-            raise ConfigurationError(f"the journal URL {shown!r} names a place in memory: write memory://")
+            raise ConfigurationError(
+                f"The journal URL {shown!r} names a place in memory. Write just memory:// instead."
+            )
         return MemoryJournal()
     if parts.scheme == "sqlite":
         file = unquote(parts.path)[1:]
         if parts.netloc or not file:
-            raise ConfigurationError(f"the journal URL {shown!r} names no file: {_THERE_ARE}")
+            raise ConfigurationError(f"The journal URL {shown!r} names no file. {_THERE_ARE}")
         return SqliteJournal(file)
     if parts.scheme == "nats":
-        raise ConfigurationError(f"this version of actorkit has no journal for {parts.scheme}:// yet: {_THERE_ARE}")
-    raise ConfigurationError(f"the journal URL {shown!r} is of no known kind: {_THERE_ARE}")
+        raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_THERE_ARE}")
+    raise ConfigurationError(f"The journal URL {shown!r} has an unknown scheme. {_THERE_ARE}")
 
 
 def _postgres(url: str) -> Store:
@@ -57,9 +61,9 @@ def _postgres(url: str) -> Store:
     except ModuleNotFoundError as error:
         if error.name != "asyncpg":
             raise
-        text = "a journal in PostgreSQL needs the package asyncpg: pip install 'actorkit[postgres]'"
+        text = "A PostgreSQL journal needs the package asyncpg. Install it with: pip install 'actorkit[postgres]'"
         raise ConfigurationError(text) from error
     try:
         return PostgresJournal(url)
     except ConfigurationError as error:
-        raise ConfigurationError(f"the journal URL {redact(url)!r} is not usable: {error}") from None
+        raise ConfigurationError(f"The journal URL {redact(url)!r} is not usable. {error}") from None

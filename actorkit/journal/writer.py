@@ -137,7 +137,7 @@ class GroupCommit:
     async def close(self) -> None:
         """Commits what is queued, for at most ``close_timeout_s``; what is left then is settled as given up."""
         if self._stopped is None:
-            self._stopped = JournalUnavailable("the writer is closed: the append was not stored")
+            self._stopped = JournalUnavailable("The journal's writer is closed, so the append was not stored.")
         if self._in_flight or self._queue:
             self._idle = self._idle or asyncio.Event()
             try:
@@ -162,7 +162,10 @@ class GroupCommit:
                 return
             batch = self._take()
             if len(self._overdue) >= self._settings.overdue_max_batches:
-                why = f"the store has not answered {len(self._overdue)} batches: nothing more is sent"
+                why = (
+                    f"The store has not answered {len(self._overdue)} batches, so no more are sent until it does. "
+                    "Check the database."
+                )
                 self._settle(batch.settled, JournalUnavailable(why))
                 self._start_scheduled = True
                 loop.call_soon(self._start)
@@ -232,7 +235,7 @@ class GroupCommit:
     @staticmethod
     def _outcome(batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> list[AppendResult] | JournalError:
         if task.cancelled():
-            return AppendUncertain("the append was given up: whether it is stored is unknown")
+            return AppendUncertain("The append was cancelled. It is unknown whether it is stored.")
         error = task.exception()
         if error is None:
             results = task.result()
@@ -242,7 +245,7 @@ class GroupCommit:
         if isinstance(error, JournalError):
             return error
         _log.error("journal.append_raised", error=repr(error), exc_info=error)
-        uncertain = AppendUncertain(f"the journal raised {error!r}: whether the batch is stored is unknown")
+        uncertain = AppendUncertain(f"The journal raised {error!r}. It is unknown whether the batch is stored.")
         uncertain.__cause__ = error
         return uncertain
 
@@ -255,7 +258,13 @@ class GroupCommit:
         timeout_s = self._settings.append_timeout_s
         # The store may keep the batch for as long as it likes, but not those who have waited for it.
         settled, batch.settled = batch.settled, []
-        self._settle(settled, AppendUncertain(f"no answer within {timeout_s:g} s: whether it is stored is unknown"))
+        self._settle(
+            settled,
+            AppendUncertain(
+                f"The journal gave no answer within {timeout_s:g} s (WriterSettings.append_timeout_s). It is unknown "
+                "whether the append is stored."
+            ),
+        )
         self._start()
 
     def _tell(self) -> None:
@@ -294,12 +303,15 @@ class GroupCommit:
                 batch.task.cancel()
             self._settle(
                 batch.settled,
-                self._failed or AppendUncertain("the writer was closed in mid-commit: whether it is stored is unknown"),
+                self._failed
+                or AppendUncertain(
+                    "The journal's writer was closed during a commit. It is unknown whether the append is stored."
+                ),
             )
         for task in self._overdue:
             task.cancel()
         while self._queue:
-            self._settle(self._take().settled, self._stopped or JournalUnavailable("the writer is closed"))
+            self._settle(self._take().settled, self._stopped or JournalUnavailable("The journal's writer is closed."))
 
 
 def _must_not_be_parted(first: Append, second: Append) -> bool:

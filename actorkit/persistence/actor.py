@@ -77,8 +77,7 @@ class PersistentActor(Generic[S, E]):
         for member in vars(cls):
             if member in _OWN_NAMES and not may_hide(cls, member):
                 raise DeclarationError(
-                    f"{cls.__qualname__}.{member} would hide what every persistent actor has under that name: "
-                    "give it another"
+                    f"{cls.__qualname__}.{member} would hide the PersistentActor attribute of the same name. Rename it."
                 )
         cls.entity_type = None
         declared = state_and_events(cls, PersistentActor)
@@ -120,12 +119,15 @@ class PersistentActor(Generic[S, E]):
         decision = here.decision
         if type(decision) is not Decision or decision.entity is not self._entity:
             raise RuntimeError(
-                f"no handler of {self._entity.pid} is in progress here: events, messages, reminders, time and ids are "
-                "for handlers only, and not for tasks or threads that they leave behind"
+                f"No handler of {self._entity.pid} is running here. Only a handler can use emit, send, remind and "
+                "context; a task or thread that it started cannot."
             )
         if does and (decision.over or decision.call.handler.kind != "command"):
-            where, what = decision.call.handler.signature.where, "has ended" if decision.over else "is no command"
-            raise RuntimeError(f"{where} {what}: only a command, and while it runs, {does}")
+            where, what = (
+                decision.call.handler.signature.where,
+                "has already returned" if decision.over else "is not a command",
+            )
+            raise RuntimeError(f"{where} {what}. Only a running command {does}.")
         return decision
 
     # ------------------------------------------------------------------------------------------------ what it decides
@@ -152,8 +154,8 @@ class PersistentActor(Generic[S, E]):
                 if cls is Deleted:
                     raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
                 raise DeclarationError(
-                    f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare: it emits "
-                    "instances of the classes in PersistentActor[State, Events]"
+                    f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare. Emit an instance "
+                    "of an event class that is listed in PersistentActor[State, Events]."
                 )
             version, apply = cls.event_version, entity_type.state.appliers[cls]
             payload, stored = entity_type.codec.encode(event)
@@ -165,7 +167,10 @@ class PersistentActor(Generic[S, E]):
             decision.events.append(NewEvent(cls.event_name, version, payload))
             try:
                 if apply(entity.state, stored) is not None:
-                    raise DeclarationError(f"{apply.__qualname__} returned something: it is to change the state")
+                    raise DeclarationError(
+                        f"{apply.__qualname__} returned a value. An @applies method must change the state in place and "
+                        "return None."
+                    )
             except Exception as error:
                 # Whatever the handler makes of it, the state may be half changed.
                 decision.ending = decision.failure(error)
@@ -212,7 +217,9 @@ class PersistentActor(Generic[S, E]):
         target, stored = decision.stored(call)
         self._entity.check_lane(target)
         if len(decision.sends) >= _SENDS_MAX:
-            raise ValueError(f"one command sends at most {_SENDS_MAX} messages: send them in several")
+            raise ValueError(
+                f"One command can send at most {_SENDS_MAX} messages. Split the work into several commands."
+            )
         self.__count(decision, stored)
         decision.sends.append(Sending(target, stored))
 
@@ -242,16 +249,18 @@ class PersistentActor(Generic[S, E]):
         """
         decision = self.__deciding("sets reminders")
         if not 1 <= len(name) <= _REMINDER_NAME_MAX_CHARS:
-            raise ValueError(f"a reminder's name has 1 to {_REMINDER_NAME_MAX_CHARS} characters, not {len(name)}")
+            raise ValueError(
+                f"A reminder's name must have 1 to {_REMINDER_NAME_MAX_CHARS} characters, not {len(name)}."
+            )
         needs = "after=timedelta(...) or at=datetime(...)"
         if (after is None) == (at is None):
-            raise ValueError(f"the reminder {name!r} needs either {needs}")
+            raise ValueError(f"The reminder {name!r} needs either {needs}, and not both.")
         if isinstance(at, datetime):
             if at.tzinfo is None:
-                raise ValueError(f"the time of the reminder {name!r} has no zone, so it could be any: give it one")
+                raise ValueError(f"The time of the reminder {name!r} has no time zone. Pass an aware datetime.")
             after = at - decision.now
         if not isinstance(after, timedelta):
-            raise TypeError(f"the reminder {name!r} needs {needs}, not {after or at!r}")
+            raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
         # What is due already is due now, which is later than any that has come due before: a reminder is known by its
         # name and its time.
         at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
@@ -265,7 +274,7 @@ class PersistentActor(Generic[S, E]):
         Args:
             name: The name that was given to `remind`.
         """
-        self.__deciding("forgets reminders").reminders[name] = Reminder(name, 0)
+        self.__deciding("cancels reminders").reminders[name] = Reminder(name, 0)
 
     def delete(self) -> None:
         """Delete this entity, by appending the built-in event ``Deleted``.
@@ -319,8 +328,8 @@ class PersistentActor(Generic[S, E]):
         """Fails the command, even if its handler catches the error: a part of its events must not be stored."""
         if self.__size_is_limited__:
             error = ValueTooLarge(
-                f"the events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes: "
-                "split the work into several commands"
+                f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
+                "Split the work into several commands."
             )
             decision.ending = decision.failure(error)
             raise error

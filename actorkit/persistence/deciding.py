@@ -146,11 +146,16 @@ class Decision(msgspec.Struct, eq=False):
     def stored(self, call: object) -> tuple[str, bytes]:
         """The stream that a call of the handler's goes to, and the call as it is stored."""
         if not isinstance(call, Call):
-            raise TypeError(f"expected the call of a command, as in self.get(Wallet, 'ann').deposit(5), not {call!r}")
+            raise TypeError(
+                f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."
+            )
         if call.handler.kind != "command":
-            raise TypeError(f"{call!r} changes nothing, and nobody would get its answer: send commands only")
+            raise TypeError(f"{call!r} is a query, and its reply would be discarded. Send commands only.")
         if call.key is not None or call.deadline_s is not None:
-            raise ValueError(f"{call!r} acts once and is delivered for certain: it takes no key and no deadline")
+            raise ValueError(
+                f"{call!r} takes no idempotency key and no deadline, because a message is always delivered and takes "
+                "effect once. Remove the options."
+            )
         call.close()
         target, signature, trace = str(call.pid), call.handler.signature, self.caused()
         digest = signature.digest(call.args) if signature.may_be_cut else b""
@@ -166,16 +171,16 @@ class Decision(msgspec.Struct, eq=False):
             for made in self.made:
                 if made.progress == "made":
                     raise RuntimeError(
-                        f"{made!r} was made and not used, so it does nothing: self.send(...) it, or self.remind(...) "
-                        "yourself of it. What two handlers share belongs into a plain method"
+                        f"{made!r} was created but never sent, so it would do nothing. Pass it to self.send(...) or "
+                        "self.remind(...). Put code that handlers share in a plain method."
                     )
             if self.ending is None:
                 # Its caller gets what it would get at another node, or if the command came again.
                 encoding = call.handler.signature.reply
                 if call.handler.kind == "command":
-                    self.encoded, self.reply = encoding.store(reply, "its reply")
+                    self.encoded, self.reply = encoding.store(reply, "the reply")
                 else:
-                    self.encoded, self.reply = encoding.keep(reply, "its reply")
+                    self.encoded, self.reply = encoding.keep(reply, "the reply")
         except (Rejected, Overloaded) as refusal:
             # Where it was raised is nobody's business, and would keep all that the handler had at hand.
             refusal.__traceback__ = refusal.__context__ = refusal.__cause__ = None
@@ -193,14 +198,14 @@ class Decision(msgspec.Struct, eq=False):
             return refusal
         try:
             stored = encode_rejection(b"", refusal)
-            check_size("its refusal", stored)
+            check_size("the rejection", stored)
             return decode_outcome(stored).rejection()
         except Exception as error:  # noqa: BLE001 - what cannot be encoded is the handler's failure
             return self.failure(error)
 
     def failure(self, error: BaseException) -> HandlerFailed:
         """Returns the error that the caller gets for an exception that is no refusal."""
-        why = f"{self.call.handler.name} failed ({type(error).__name__}: {error}); nothing of it was kept"
+        why = f"{self.call.handler.name} failed ({type(error).__name__}: {error}), and its changes were discarded"
         failure = HandlerFailed(self.entity.stream, why)
         failure.__cause__ = error
         return failure

@@ -45,14 +45,16 @@ class EntityType:
         namespace: Mapping[str, Any],
     ) -> None:
         if not name or "/" in name:
-            raise DeclarationError(f"{name!r} is no name for an entity type: it must be non-empty and without a slash")
+            raise DeclarationError(
+                f"{name!r} is not a valid name for an entity type. Use a non-empty name without a slash."
+            )
         self.cls = cls
         self.name = name
         self.state = state
         events = tuple(event for event in events if event is not Deleted)
         self.events = frozenset(events)
         self._check_state(cls, state, events)
-        self.state_encoding = Encoding(state, f"a field of {state.__qualname__} cannot be stored")
+        self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
         self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | origin_appliers(state, self.state_encoding)
         """The function that applies each event, the built-in ones included."""
@@ -71,8 +73,8 @@ class EntityType:
                 handler = self.handlers[method] = Handler(member.kind, signature, member.stored_name, invoke)
                 if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
                     raise DeclarationError(
-                        f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}: give one "
-                        f"of them another name, as in @{member.kind}(name='{handler.name}_v2')"
+                        f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}. Give one "
+                        f"of them another name, as in @{member.kind}(name='{handler.name}_v2')."
                     )
             elif isinstance(member, Published):
                 member.declare(cls, namespace)
@@ -89,7 +91,7 @@ class EntityType:
             if event not in state.appliers:
                 raise DeclarationError(
                     f"{cls.__qualname__} declares the event {event.__qualname__}, but {state.__qualname__} does not "
-                    f"apply it: give the state a method marked with @applies({event.__name__})"
+                    f"apply it. Give the state a method marked with @applies({event.__name__})."
                 )
         if Deleted in state.appliers:
             raise DeclarationError(
@@ -99,7 +101,8 @@ class EntityType:
             state()
         except TypeError as error:
             raise DeclarationError(
-                f"{state.__qualname__} cannot start empty ({error}): give each of its fields a default"
+                f"{state.__qualname__} cannot be created without arguments ({error}). Give each of its fields a "
+                "default."
             ) from error
 
     @cached_property
@@ -144,7 +147,10 @@ class EntityType:
             after = sequences[0] - 1
         if list(sequences) != list(range(after + 1, after + 1 + len(sequences))):
             before, sequence = next(pair for pair in enumerate(sequences, after) if pair[1] != pair[0] + 1)
-            raise JournalCorrupt(f"{stream} has event {sequence} after event {before}: events are missing or doubled")
+            raise JournalCorrupt(
+                f"{stream} has event {sequence} after event {before}, so events are missing or duplicated. Run "
+                "`actorkit journal verify`."
+            )
         left = iter(payloads)
         known = self._known.get(kinds[0])
         try:
@@ -183,8 +189,8 @@ def entity_type_of(cls: type[Any]) -> EntityType:
     if not isinstance(declared, EntityType) or declared.cls is not cls:
         name = getattr(cls, "__qualname__", repr(cls))
         raise DeclarationError(
-            f"{name} is no persistent actor that could be addressed: it needs its state, then its events, as in "
-            f"class {name}(PersistentActor[State, Event1 | Event2])"
+            f"{name} is not a concrete entity class. Declare its state and then its events, as in class "
+            f"{name}(PersistentActor[State, Event1 | Event2])."
         )
     return declared
 
@@ -203,7 +209,8 @@ def state_and_events(cls: type[Any], base: type[Any]) -> tuple[type[State], tupl
         for member in members:
             if not (isinstance(member, type) and issubclass(member, Event)):
                 raise DeclarationError(
-                    f"{cls.__qualname__} declares {member!r} as an event, which is no subclass of Event"
+                    f"{cls.__qualname__} declares {member!r} as an event, but it is not a subclass of Event. Derive it "
+                    "from actorkit.Event."
                 )
             events.append(member)
         return state, tuple(events)

@@ -49,7 +49,7 @@ __all__ = ["Entity"]
 
 _CALLS_AT_ONCE: Final = 100
 """The number of calls that have waited and are handled before others get a turn of the loop."""
-_KEPT: Final = "it is kept: actorkit messages list"
+_KEPT: Final = "The rejected message is kept. Run `actorkit messages list` to see it."
 _log = structlog.get_logger("actorkit.persistence")
 
 
@@ -146,7 +146,7 @@ class Entity:
         if call.handler.kind == "query":
             return self.decide(call)
         if call.driver is not None and not self._accepts_driver(call, *call.driver):
-            call.fail(Unavailable(self.stream, "another node runs the workflow by now"))
+            call.fail(Unavailable(self.stream, "the calling workflow run has moved to another node"))
             return True
         if call.key is not None or call.attempt > 1:
             self.repetitions = self.repetitions or Repetitions(services, self.stream, has_keys=self.has_keys)

@@ -79,7 +79,9 @@ def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list
         elif answer.refused:
             broken = lost
             refused.add(answer.call.key)
-            ending = HandlerFailed(str(answer.call.pid), f"the journal refuses what it decided: {answer.refused}")
+            ending = HandlerFailed(
+                str(answer.call.pid), f"the journal rejected the command's changes: {answer.refused}"
+            )
             true.append(Answer(answer.call, None, ending, 0))
         else:
             answer.durable = answer.durable or append is None or bool(append.events)

@@ -21,6 +21,7 @@ from actorkit.persistence.model_types import is_model
 from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import recover
+from actorkit.persistence.sealed import with_sealed_hidden
 
 __all__ = ["HistoryEntry", "Past", "plain", "read_history", "read_past"]
 
@@ -146,7 +147,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> Hist
 
 def plain(value: Any) -> Any:
     """A state or an event as JSON could have it, and as it is now."""
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=_shown)
+    return with_sealed_hidden(msgspec.to_builtins(value, str_keys=True, enc_hook=_shown))
 
 
 def _shown(value: Any) -> Any:

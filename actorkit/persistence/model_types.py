@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import sys
+from collections.abc import Callable
 from datetime import date, datetime
 from functools import cache
 from types import GenericAlias, NoneType, UnionType
@@ -11,6 +12,7 @@ from typing import (
     Annotated,
     Any,
     ClassVar,
+    Final,
     Literal,
     TypeVar,
     Union,
@@ -26,11 +28,13 @@ from msgspec import NODEFAULT
 __all__ = ["Choice", "Foreign", "field_type", "generic_base", "is_model", "is_same_model", "name_of", "storable"]
 
 
-@cache
-def is_model(cls: Any) -> bool:
-    """True if this is a subclass of ``pydantic.BaseModel``."""
+def _is_model(cls: Any) -> bool:
     main = sys.modules.get("pydantic.main")
     return main is not None and isinstance(cls, type) and not get_args(cls) and issubclass(cls, main.BaseModel)
+
+
+is_model: Final[Callable[[Any], bool]] = cache(_is_model)
+"""True if this is a subclass of ``pydantic.BaseModel``."""
 
 
 def is_same_model(one: Any, other: Any) -> bool:
@@ -112,7 +116,7 @@ class _Rewriter:
         is_unchanged = all(part is before for part, before in zip(parts, given, strict=True))
         if origin in (Union, UnionType):
             return declared if is_unchanged and not _needs_choice(parts) else _union(parts)
-        return declared if is_unchanged else GenericAlias(cast("Any", origin), parts)
+        return declared if is_unchanged else GenericAlias(origin, parts)
 
     def _struct(self, cls: Any) -> None:
         hints = get_type_hints(cls, include_extras=True)
@@ -161,7 +165,7 @@ class _FieldRewriter(_Rewriter):
         if not isinstance(base, type):
             return super().type(declared)
         if issubclass(base, pydantic.Secret | pydantic.SecretStr | pydantic.SecretBytes):
-            raise TypeError("it is a secret, and the journal would hold it as plain text. Store a reference to it")
+            raise TypeError("it is a secret, and the journal would hold it as plain text. Declare Sealed[...]")
         if self._enum_values and issubclass(base, enum.Enum):
             return cast("Any", Literal)[tuple(member.value for member in base)]
         return _plain_types().get(base) or super().type(declared)

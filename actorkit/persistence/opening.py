@@ -185,7 +185,7 @@ class Openings:
         services, pid = self._services, str(entity.pid)
         broken: CallError
         if isinstance(error, EventError | JournalCorrupt):
-            broken = RecoveryFailed(pid, f"its state cannot be rebuilt: {error}")
+            broken = RecoveryFailed(pid, f"its state cannot be rebuilt. {error}")
         else:
             broken = Unavailable(pid, f"the journal cannot be read: {error}")
         without_frames(error)
@@ -198,7 +198,7 @@ class Openings:
             if answer.durable and answer.append is not None:
                 entity.let_out(answer)
             elif answer.call.progress == "running":
-                answer.call.fail(OutcomeUnknown(pid, f"it was not acknowledged; afterwards, {broken}"))
+                answer.call.fail(OutcomeUnknown(pid, f"the commit was not acknowledged, and then {broken}"))
             else:
                 answer.call.fail(broken)
         for call in entity.waiting or ():

@@ -271,17 +271,17 @@ def first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]
     try:
         outcome = decode_outcome(stored)
     except UNDECODABLE as error:
-        why = f"it was executed before, and its stored outcome is damaged ({error}): run `actorkit journal verify`"
+        why = f"the call was executed before, but its stored reply is damaged ({error}). Run `actorkit journal verify`"
         return None, OutcomeUnknown(str(call.pid), why)
     if call.key is not None and not call.handler.signature.is_digest_of(outcome.digest, call.args):
         return None, IdempotencyKeyReused(
-            f"the idempotency key {call.key!r} was used before on {call.pid}, for another call or other "
-            "arguments: use a new key for a new command"
+            f"The idempotency key {call.key!r} was already used on {call.pid} for another command or other arguments. "
+            "Use a new key for each new command."
         )
     if outcome.code:
         return None, outcome.rejection()
     try:
         return call.handler.signature.reply.decode(outcome.reply), None
     except msgspec.MsgspecError as error:
-        why = f"it was executed before, and its reply of then does not fit the type declared now: {error}"
+        why = f"the call was executed before, but its stored reply does not match the current return type: {error}"
         return None, OutcomeUnknown(str(call.pid), why)

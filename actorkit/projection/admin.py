@@ -43,7 +43,8 @@ def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str
             drop_views(db, name, state.tables)
         else:
             raise ConfigurationError(
-                f"{name} {version} is shown as {name}, and no other version is complete. Add --force to drop it anyway."
+                f"Readers see {name} {version} as {name}, and no other version is complete. Add --force to drop it "
+                "anyway."
             )
     tables = _tables(db, state)
     for table, sharer in tables.items():

@@ -162,7 +162,7 @@ class Columns:
             _check_digits(name, values[name])
         for name, allowed in self._literals.items():
             if values[name] not in allowed:
-                raise ValueError(f"{name} is {values[name]!r}, which its Literal type does not allow")
+                raise ValueError(f"Column {name} is {values[name]!r}, which its Literal type does not allow.")
         for name in self._json:
             values[name] = msgspec.to_builtins(values[name], str_keys=True, enc_hook=dumped)
             msgspec.convert(values[name], self._json[name], strict=False, dec_hook=loaded_from_json)
@@ -231,21 +231,25 @@ def _type_of(declared: Any) -> sa.types.TypeEngine[Any] | None:
 
 def _check_digits(name: str, value: Decimal | None) -> None:
     if value is not None and Decimal(repr(float(value))) != value:
-        raise ValueError(f"{name} is {value}: SQLite keeps 15 digits of a number")
+        raise ValueError(
+            f"Column {name} is {value}, but SQLite keeps only 15 digits of a number. Round it, or store it as text."
+        )
 
 
 def _check(name: str, value: Any, type_: Any, is_optional: bool) -> None:
     if value is None and is_optional:
         return
     if value is None or (type(value) is not type_ and not isinstance(value, (int, float) if type_ is float else type_)):
-        raise TypeError(f"{name} is {value!r}, and not of the type {type_.__name__}")
+        raise TypeError(f"Column {name} is {value!r}, which is not of the type {type_.__name__}.")
     if type_ is int:
         if not -(2**63) <= value < 2**63:
-            raise ValueError(f"{name} is {value}, which needs more than 64 bits")
+            raise ValueError(f"Column {name} is {value}, which needs more than 64 bits. Store it as text.")
     elif type_ is str:
         if not is_text(value):
-            raise ValueError(f"{name} has NUL or half a character, which a database does not keep")
+            raise ValueError(
+                f"Column {name} contains NUL or a lone surrogate, which a database cannot store. Remove or escape it."
+            )
     elif type_ is float and isnan(value):
-        raise ValueError(f"{name} is no number, which SQLite does not keep")
+        raise ValueError(f"Column {name} is NaN, which SQLite cannot store. Use None instead.")
     elif type_ is datetime and value.tzinfo is None:
-        raise ValueError(f"{name} is {value}, without a time zone: a table keeps moments, not readings of some clock")
+        raise ValueError(f"Column {name} is {value}, without a time zone. Use an aware datetime.")

@@ -26,7 +26,7 @@ def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngin
     scheme, separator, rest = url.partition("://")
     if not separator or scheme != "sqlite":
         raise ConfigurationError(
-            f"{redact(url)!r} is no database for tables: there are sqlite:///file.db and postgresql://host/db"
+            f"{redact(url)!r} is not a database URL for projections. Use sqlite:///file.db or postgresql://host/db."
         )
     engine = create_async_engine(f"sqlite+aiosqlite://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
     event.listen(engine.sync_engine, "connect", _set_up_sqlite)

@@ -77,7 +77,7 @@ def on(*events: type[E], when: Callable[[E], bool] | None = None) -> Callable[[F
 
     def mark(function: F) -> F:
         if hasattr(function, "on_events"):
-            raise DeclarationError(f"{function.__qualname__} is marked with @on twice: name all events in one")
+            raise DeclarationError(f"{function.__qualname__} is marked with @on twice. List all its events in one @on.")
         marked: Any = function
         marked.on_events, marked.on_when = events, when
         return function
@@ -93,17 +93,21 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
         for event in getattr(member, "on_events", ()):
             if event in found:
                 raise DeclarationError(
-                    f"{cls.__qualname__} has two methods for {event.__qualname__}, one is {name}: keep one"
+                    f"{cls.__qualname__} has two methods for {event.__qualname__}, one of which is {name}. Keep one."
                 )
             parameters = len(inspect.signature(member).parameters) - 1 - gets_database
             if parameters not in (1, 2) or inspect.iscoroutinefunction(member) is not waits:
                 form = f"{'async def' if waits else 'def'} {name}(self, event{', db' if gets_database else ''})"
-                raise DeclarationError(f"{cls.__qualname__}.{name} has to be {form}, or have the cause after the event")
+                raise DeclarationError(
+                    f"{cls.__qualname__}.{name} must be declared as {form}, optionally with the cause after the event."
+                )
             wants_cause = parameters == 2
             _check_annotations(f"{cls.__qualname__}.{name}", member, event, wants_cause)
             found[event] = EventHandler(member, wants_cause, member.on_when)
     if not found:
-        raise DeclarationError(f"{cls.__qualname__} has no method marked with @on: no event would ever reach it")
+        raise DeclarationError(
+            f"{cls.__qualname__} has no method marked with @on, so it would receive no event. Add one."
+        )
     return found
 
 
@@ -116,9 +120,14 @@ def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: 
     parameters = list(inspect.signature(member).parameters)
     taken = hints.get(parameters[1], event)
     if event not in (get_args(taken) or (taken,)) and not (isinstance(taken, type) and issubclass(event, taken)):
-        raise DeclarationError(f"{name} is for {event.__qualname__}, and takes {taken}")
+        raise DeclarationError(
+            f"{name} is marked for {event.__qualname__}, but its parameter is annotated as {taken}. Correct one of the "
+            "two."
+        )
     if wants_cause and hints.get(parameters[2], Cause) is not Cause:
-        raise DeclarationError(f"{name} gets the cause as its second argument, not {hints[parameters[2]]}")
+        raise DeclarationError(
+            f"{name} gets the Cause as its second argument, not {hints[parameters[2]]}. Correct the annotation."
+        )
 
 
 class Sources:
@@ -149,7 +158,8 @@ class Sources:
             elif not having:
                 whose = "no entity of this program" if not of else "none of its entities"
                 raise DeclarationError(
-                    f"{declared.__qualname__} has a method for {event.__qualname__}, which {whose} declares"
+                    f"{declared.__qualname__} has a method for {event.__qualname__}, which {whose} declares. Import "
+                    "the entity class that emits it, or remove the method."
                 )
             for each in having:
                 self.types[each.name] = each

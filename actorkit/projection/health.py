@@ -23,8 +23,14 @@ from actorkit.projection.views import SwitchFailed, show
 __all__ = ["Health", "Problem", "ProjectionStopped", "broken_problem", "journal_id", "journal_problem"]
 
 _log = structlog.get_logger("actorkit.projection")
-_DEAD_LETTERS = Gauge("actorkit_projection_put_aside", "Unresolved dead letters, of all nodes.", ["projection"])
-_STOPPED = Gauge("actorkit_projection_stopped", "1 while a projection needs an operator.", ["projection", "reason"])
+_DEAD_LETTERS = Gauge(
+    "actorkit_projection_put_aside", "Unresolved dead letters of the projection, across all nodes.", ["projection"]
+)
+_STOPPED = Gauge(
+    "actorkit_projection_stopped",
+    "1 while a projection is stopped and needs an operator, by reason.",
+    ["projection", "reason"],
+)
 _REASONS: Final = ("diverged", "gap", "journal_behind", "other_journal", "dropped", "dead_letters", "not_shown")
 _CHECKED_AT_ONCE: Final = 16
 """The number of digests that a routine check compares. The shards take turns."""

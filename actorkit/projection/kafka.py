@@ -50,7 +50,7 @@ class KafkaSink(AtLeastOnce, abstract=True):
         super().__init_subclass__(abstract=True, everything=True, **options)
         if not topic:
             raise DeclarationError(
-                f"{cls.__qualname__} needs a topic, as in class {cls.__name__}(KafkaSink, topic=...)"
+                f"{cls.__qualname__} needs a topic, as in class {cls.__name__}(KafkaSink, topic=...)."
             )
         cls.topic = topic
         translates = not events or any(hasattr(getattr(cls, name), "on_events") for name in dir(cls))
@@ -88,7 +88,7 @@ class Topic(Output):
             return None
         if not isinstance(event, CloudEvent):
             raise TypeError(
-                f"{self.name} returned {type(event).__name__} for {record.type}: return a CloudEvent or None"
+                f"{self.name} returned {type(event).__name__} for {record.type}. Return a CloudEvent or None."
             )
         cause = cause_of(record)
         headers = {
@@ -118,7 +118,9 @@ class Topic(Output):
                     tasks = [group.create_task(self._publish(some)) for some in by_stream(records).values()]
             except* (KafkaError, TimeoutError) as errors:
                 await self.close()
-                raise ConnectionError(f"Kafka does not accept {self._sink.topic}: {errors.exceptions[0]!r}") from errors
+                raise ConnectionError(
+                    f"Kafka does not accept messages for the topic {self._sink.topic}: {errors.exceptions[0]!r}"
+                ) from errors
         return {failure.record.stream: failure for task in tasks if (failure := task.result()) is not None}
 
     async def _publish(self, records: Sequence[Recorded]) -> FailedEvent | None:

@@ -245,8 +245,8 @@ def _check_columns(db: sa.Connection, output: Output, table: sa.Table, json_colu
             changes.append(f"{column.name} is NOT NULL and is now optional")
     if changes:
         raise ConfigurationError(
-            f"Table {table.name} of projection {output.name} exists with other columns ({'; '.join(changes)}): "
-            "raise the version of its class."
+            f"Table {table.name} of projection {output.name} exists with other columns ({'; '.join(changes)}). Raise "
+            "the version of its class."
         )
 
 
@@ -272,7 +272,7 @@ def _missing_indexes(
             if dialect == "postgresql" and any(json_columns.get(each) in ("date", "datetime") for each in columns):
                 raise ConfigurationError(
                     f"Table {table.name} stores a date of the index on {', '.join(columns)} as JSON, which PostgreSQL "
-                    "cannot index: raise the version of its class."
+                    "cannot index. Raise the version of its class."
                 )
             parts = [
                 f"({decoded(dialect, each, json_columns[each])})" if each in json_columns else quoted(each)

@@ -87,7 +87,7 @@ def output_of(declared: type[Table] | Projection | AtLeastOnce, dialect: str, se
     if isinstance(declared, AtLeastOnce):
         return _Recipient(declared, settings.tell_at_once, settings.tell_timeout_s)
     raise ConfigurationError(
-        f"{declared!r} cannot be filled: give the class of a Table, or an instance of a Projection or AtLeastOnce"
+        f"{declared!r} is not a projection. Give a Table class, or an instance of a Projection or AtLeastOnce."
     )
 
 
@@ -103,7 +103,7 @@ async def _called(work: Awaitable[None]) -> None:
     except asyncio.CancelledError as error:
         if is_ended():
             raise
-        raise RuntimeError("what it waited for was cancelled") from error
+        raise RuntimeError("The handler awaited something that was cancelled.") from error
 
 
 def by_stream(records: Sequence[Recorded]) -> dict[str, list[Recorded]]:
@@ -151,8 +151,8 @@ class Rows(Output):
         if len(self.sources.types) > 1:
             names = " and ".join(sorted(self.sources.types))
             raise DeclarationError(
-                f"{table.__qualname__} has a row for each entity, and its events are those of {names}: say whose are "
-                f"meant, as in class {table.__qualname__}(Table, entity=...), or make it a Projection"
+                f"{table.__qualname__} has one row per entity, but its events belong to several types: {names}. Choose "
+                f"one, as in class {table.__qualname__}(Table, entity=...), or make it a Projection."
             )
 
     @property
@@ -176,7 +176,9 @@ class Rows(Output):
         failures: dict[str, FailedEvent] = {}
         for id in [id for id in by_id if not is_text(id)]:
             first = by_id.pop(id)[0]
-            failures[first.stream] = FailedEvent(first, ValueError(f"{id!r} is no text that a database keeps"))
+            failures[first.stream] = FailedEvent(
+                first, ValueError(f"The entity id {id!r} contains characters that the database cannot store.")
+            )
         await self._take_bisecting(db, by_id, failures)
         return failures
 

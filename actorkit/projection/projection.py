@@ -65,7 +65,7 @@ class Projection:
         """
         super().__init_subclass__(**options)
         if version < 1:
-            raise DeclarationError(f"the version of {cls.__qualname__} must be at least 1, not {version}")
+            raise DeclarationError(f"The version of {cls.__qualname__} must be at least 1, not {version}.")
         cls.projection_name = cls.__name__.lower() if name is None else name
         cls.projection_version = version
         if ordered is not None:
@@ -141,7 +141,10 @@ def tables_in(projection: Projection, dialect: str) -> dict[str, sa.Table]:
 def _versioned(table: sa.Table, version: int, dialect: str = "") -> sa.Table:
     """The table as it is created: with its version in its name, and in those of its indexes."""
     if table.foreign_keys:
-        raise DeclarationError(f"the table {table.name} has foreign keys, but others than this version are shown, too")
+        raise DeclarationError(
+            f"The table {table.name} has foreign keys, which cannot follow a switch to another projection version. "
+            "Remove them."
+        )
     own = table.to_metadata(sa.MetaData(), name=versioned_name(dialect, table.name, version))
     for index in own.indexes:
         index.name = sa.sql.quoted_name(versioned_name(dialect, str(index.name), version), quote=None)

@@ -91,7 +91,9 @@ class Projections:
             for each in outputs
         }
         if len(self._projectors) < len(outputs):
-            raise ConfigurationError("two of these projections have the same name: give one another by name=...")
+            raise ConfigurationError(
+                "Two of these projections have the same name. Give one of them another with name=...."
+            )
         self._outputs = dict(zip(projections, outputs, strict=True))
         self._tasks: list[asyncio.Task[None]] = []
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
@@ -187,12 +189,17 @@ class Projections:
         output = self._output(projection)
         types = list(output.sources.types) if entity is None else [entity_type_of(entity).name]
         if len(types) > 1:
-            raise ConfigurationError(f"{output.name} has events of {' and '.join(types)}: say whose, as in entity=Pool")
+            raise ConfigurationError(
+                f"{output.name} has events of {' and '.join(types)}. Say which type the id belongs to, as in "
+                "entity=Pool."
+            )
         await self._projectors[output.name].reached(f"{types[0]}/{id}", deadline_s)
 
     def _output(self, projection: type[Table] | Projection | AtLeastOnce) -> Output:
         if projection not in self._outputs:
-            raise ConfigurationError(f"{projection!r} is none of these projections, which are {list(self._outputs)}")
+            raise ConfigurationError(
+                f"{projection!r} is not one of the running projections, which are {list(self._outputs)}."
+            )
         return self._outputs[projection]
 
 

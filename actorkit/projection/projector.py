@@ -38,8 +38,10 @@ _CHECK_S: Final = 1.0
 _ASK_S: Final = 0.25
 """The interval at which a caller that waits for this process checks whether another one was quicker."""
 
-_TAKEN = Counter("actorkit_projection_events", "Events that projections have taken.", ["projection"])
-_LAG = Gauge("actorkit_projection_lag_seconds", "The age of the oldest event in the last batch.", ["projection"])
+_TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
+_LAG = Gauge(
+    "actorkit_projection_lag_seconds", "The age of the oldest event in the last batch, in seconds.", ["projection"]
+)
 
 
 class EventSource(Protocol):
@@ -256,9 +258,7 @@ class Projector:
                     if health.stopped:
                         why = health.stopped.text
                     elif stream in waiting:
-                        why = (
-                            f"event {waiting[stream]} was put aside as a dead letter. See `actorkit dead-letters list`"
-                        )
+                        why = f"event {waiting[stream]} is a dead letter. See `actorkit dead-letters list`"
                     elif positions.get(shard, 0) < head:
                         why = f"it is {head - positions.get(shard, 0)} records behind"
                         why += f", and {health.blocked.text}" if health.blocked else ""
@@ -266,7 +266,10 @@ class Projector:
                         return
                     await asyncio.sleep(self._settings.poll_s)
         except TimeoutError as error:
-            text = f"{self._output.name} has not taken all of {stream} within {deadline_s:g} s: {why}"
+            text = (
+                f"Projection {self._output.name} has not processed all events of {stream} within {deadline_s:g} s: "
+                f"{why}."
+            )
             raise TimeoutError(text) from error
 
     async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:

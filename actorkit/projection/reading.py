@@ -79,7 +79,7 @@ async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping
     except BrokenLog as broken:
         # A fail-over between reading the heads and reading the log looks like a gap.
         if (await heads_of(store, [broken.shard])).get(broken.shard, 0) < until[broken.shard]:
-            raise JournalUnavailable(f"shard {broken.shard} became shorter while it was read") from broken
+            raise JournalUnavailable(f"Shard {broken.shard} became shorter while it was read. Retry.") from broken
     return await _read_pages(store, cursors, until)
 
 

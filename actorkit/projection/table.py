@@ -74,22 +74,25 @@ class TableMeta(msgspec.StructMeta):
         if bases == (msgspec.Struct,):
             return cls
         if version < 1:
-            raise DeclarationError(f"the version of table {class_name} must be at least 1, not {version}")
+            raise DeclarationError(f"The version of table {class_name} must be at least 1, not {version}.")
         hidden = _OWN.intersection(cls.__struct_fields__)
         if hidden:
-            raise DeclarationError(f"{class_name}.{min(hidden)} would hide what actorkit keeps under that name")
+            raise DeclarationError(
+                f"{class_name}.{min(hidden)} would hide an attribute that actorkit uses. Rename the field."
+            )
         keys = {str: list[str](), int: list[str]()}
         for each in msgspec.structs.fields(cls):
             if each.required:
                 raise DeclarationError(
-                    f"{class_name}.{each.name} needs a default: a row begins with those of its fields"
+                    f"{class_name}.{each.name} needs a default, because a new row starts with the defaults of its "
+                    "fields."
                 )
             if isinstance(each.default_factory, _Key):
                 keys[each.default_factory.type].append(each.name)
         if len(keys[str]) != 1 or len(keys[int]) > 1:
             raise DeclarationError(
-                f"{class_name} needs one field for the entity's id, as in pool: str = key(), and has at most one for "
-                "its version, as in version: int = key(int)"
+                f"{class_name} needs one field for the entity's id, as in pool: str = key(). It may have at most one "
+                "more key field, for the version, as in version: int = key(int)."
             )
         cls.table_name = class_name.lower() if name is None else name
         cls.table_version = version
@@ -97,7 +100,9 @@ class TableMeta(msgspec.StructMeta):
         cls.indexes = [(each,) if isinstance(each, str) else tuple(each) for each in indexes]
         unknown = {column for index in cls.indexes for column in index}.difference(cls.__struct_fields__)
         if unknown:
-            raise DeclarationError(f"{class_name} has an index on {min(unknown)}, which is no field of it")
+            raise DeclarationError(
+                f"{class_name} has an index on {min(unknown)}, which is not one of its fields. Correct the name."
+            )
         cls.key_name = keys[str][0]
         cls.version_name = keys[int][0] if keys[int] else None
         cls.handlers = handlers_of(cls, waits=False, gets_database=False)

@@ -34,9 +34,15 @@ __all__ = ["verify_table"]
 
 _AGAIN_S: Final = 0.25
 _PAGE: Final = 1_000
-_COMPARED = Gauge("actorkit_verified_entities", "Entities whose rows were compared the last time.", ["table"])
-_WRONG = Gauge("actorkit_verified_differences", "Rows that were not as the journal has them.", ["table"])
-_LEFT_OUT = Gauge("actorkit_verified_left_out", "Entities that were not compared, since an event waits.", ["table"])
+_COMPARED = Gauge(
+    "actorkit_verified_entities", "Entities whose rows were compared in the last verification.", ["table"]
+)
+_WRONG = Gauge(
+    "actorkit_verified_differences", "Rows that differed from the journal in the last verification.", ["table"]
+)
+_LEFT_OUT = Gauge(
+    "actorkit_verified_left_out", "Entities that the last verification skipped because of dead letters.", ["table"]
+)
 
 
 class _Row(NamedTuple):
@@ -100,7 +106,9 @@ async def verify_table(
         if not left or not pauses_left:
             break
         await asyncio.sleep(_AGAIN_S)
-    wrong += [f"shard {shard} is behind, or has changed all the time: it was not compared" for shard in left]
+    wrong += [
+        f"shard {shard} was not compared, because the table is behind or the shard kept changing" for shard in left
+    ]
     wrong += await _without_entity(
         store, engine, columns, entity_type.name, {name for some in streams.values() for name in some}
     )
@@ -120,7 +128,7 @@ async def _without_entity(
         async for id in keys.scalars():
             name = f"{type}/{id}"
             if name not in known and not await store.read_stream(name, after=0, limit=1):
-                wrong.append(f"{name}: the table has it, and the journal does not")
+                wrong.append(f"{name}: the table has this row, but the journal has no such entity")
     return wrong
 
 

@@ -71,5 +71,5 @@ def _count(positions: Mapping[int, int], goal: Mapping[int, int]) -> int:
 
 def _why_stalled(state: sa.Row[Any]) -> str:
     if state.state == "paused":
-        return f"is paused: actorkit projection resume {state.name}"
+        return f"is paused. Run `actorkit projection resume {state.name}`."
     return f"is stopped: {state.problem}." if state.problem else "is stalled. Is a process running it?"

@@ -220,7 +220,11 @@ class AntiEntropy:
         if peer is None:
             return []
         if message.generation != self._generation():
-            return [self._refused(address, "the store has gone back since one of us has opened it")]
+            return [
+                self._refused(
+                    address, "the journal was restored to an earlier state after one of the two nodes had opened it"
+                )
+            ]
         if isinstance(message, DigestRequest):
             answers = self._answer(address, message, now_s)
             # Perhaps it has just heard of this node, and did not listen to what it was sent before.
@@ -272,7 +276,7 @@ class AntiEntropy:
             # A piece was lost: all of it comes again, once its sender is tired of waiting.
             return []
         if len(peer.arrived) + len(message.data) > _UPDATES_MAX_BYTES:
-            return [self._refused(address, f"what it has of a shard exceeds {_UPDATES_MAX_BYTES} bytes")]
+            return [self._refused(address, f"its data for one shard exceeds {_UPDATES_MAX_BYTES} bytes")]
         peer.arrived += message.data
         effects: list[Effect] = []
         lacking: list[int] = []

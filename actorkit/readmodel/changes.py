@@ -46,7 +46,7 @@ class Changes(Generic[V]):
         after: int | None,
     ) -> None:
         if isinstance(ids, str):
-            raise TypeError(f"ids is a collection of ids, not one id: write ids=[{ids!r}]")
+            raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
         self._ids = None if ids is None else frozenset(ids)
         self._values = values
         self._conditions = conditions
@@ -97,7 +97,7 @@ class Changes(Generic[V]):
     def ready(self, most: int) -> list[Change[V]]:
         """Returns a batch as ``batch`` does, without waiting: it is empty when nothing has changed."""
         if most < 1:
-            raise ValueError(f"a batch has up to so many changes, 1 or more: it cannot be {most}")
+            raise ValueError(f"The maximum size of a batch must be 1 or more, not {most}.")
         changes = self._take(most)
         if not changes and self._log.newest > self._fetched:
             self._fetch()

@@ -119,7 +119,7 @@ class Copy:
         with _refusing(self.shard):
             self._doc.apply_update(update.data)
             if self._doc.get_state() != _state(update.last):
-                raise UpdateRefused(f"an update of shard {self.shard}", "it is not all that its writer has written")
+                raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
             # pycrdt gives them in another order each time, and runs of one seed would differ.
             values = {key: bytes(self._changes[key]["newValue"]) for key in sorted(self._changes)}
         self._changes.clear()

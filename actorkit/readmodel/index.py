@@ -121,7 +121,9 @@ class _ByValue:
 
     def select(self, wanted: Any) -> Selection:
         if isinstance(wanted, Range):
-            raise TypeError(f"{self._field.name} has no order: declare by_range({self._field.name!r})")
+            raise TypeError(
+                f"The index on {self._field.name} does not support ranges. Declare by_range({self._field.name!r})."
+            )
         if not _fits(self._field, wanted):
             raise TypeError(_of_another_kind(self._field, wanted))
         _check_zone(self._field, wanted)
@@ -272,15 +274,17 @@ def _check_zone(field: IndexedField, asked: Any) -> None:
         return
     if field.zoned:
         raise TypeError(
-            f"{field.name} is a time with a zone, and {asked!r} has none: say which it is in, as in "
-            "datetime.now(UTC) or time.replace(tzinfo=UTC)"
+            f"{field.name} is a datetime with a time zone, and {asked!r} has none. Pass an aware datetime, such as "
+            "datetime.now(UTC) or time.replace(tzinfo=UTC)."
         )
-    raise TypeError(f"{field.name} is declared as a time without a zone, and {asked!r} has one: ask without")
+    raise TypeError(
+        f"{field.name} is declared as a datetime without a time zone, and {asked!r} has one. Pass a naive datetime."
+    )
 
 
 def _of_another_kind(field: IndexedField, value: Any) -> str:
     kinds = " or ".join(kind.__name__ for kind in field.kinds)
-    return f"{field.name} is {kinds}, not {value!r}"
+    return f"{field.name} is {kinds}, not {value!r}. Query it with a value of its own type."
 
 
 class Indexes(Generic[V]):
@@ -326,9 +330,9 @@ class Indexes(Generic[V]):
     ) -> Found[V]:
         """Finds entries as ``View.find`` does."""
         if limit is not None and limit < 0:
-            raise ValueError(f"limit is how many to find at most, 0 or more, or None for all: it cannot be {limit}")
+            raise ValueError(f"limit must be 0 or more, or None for no limit, not {limit}.")
         if isinstance(ids, str):
-            raise TypeError(f"ids are several, and {ids!r} would be taken for its letters: give ids=[{ids!r}]")
+            raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
         conditions = {name: wanted for name, wanted in conditions.items() if wanted is not None}
         selections = [self._index(name).select(wanted) for name, wanted in conditions.items()]
         if ids is not None:
@@ -382,7 +386,7 @@ class Indexes(Generic[V]):
         if index is None:
             known = ", ".join(self._by_field) or "none"
             raise DeclarationError(
-                f"there is no index on {field!r}, only on {known}: declare one with @published(indexes=...), or ask "
-                "by where=..."
+                f"There is no index on {field!r}, only on {known}. Declare one with @published(indexes=...), or filter "
+                "with where=...."
             )
         return index

@@ -76,8 +76,8 @@ class ReadModel:
             return
         if self._started:
             raise ConfigurationError(
-                f"{entity_type.name} was defined after the system had started, so that nothing was kept of what it "
-                "publishes: import the module of its class before"
+                f"{entity_type.name} was defined after the system had started, so its published values are not "
+                "available. Import the module of its class before the start."
             )
         self._types[entity_type.name] = entity_type
         self._tables.add(entity_type)
@@ -118,9 +118,9 @@ class ReadModel:
     def not_ready(self) -> str | None:
         """``None`` if it shows everything, as far as is known; else why not."""
         if self.replicator.catalog.uncovered and self._types:
-            return f"its read model has nothing yet of {self.replicator.catalog.uncovered} shards"
+            return f"its read model has no data yet for {self.replicator.catalog.uncovered} shards"
         if self._types and self.oldest_s == float("inf"):
-            return "nobody has told yet how old its read model may be"
+            return "the age of its read model is not known yet"
         return None
 
     @property

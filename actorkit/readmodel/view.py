@@ -29,7 +29,7 @@ class View(Generic[V]):
         """``name`` is that of the type and of the method, for people. ``check`` raises ``RuntimeError`` in other
         threads, where values may change while they are looked through, and nobody who waits would be woken."""
         self._values = values
-        self._name = f"the view {name}" if name else "the view"
+        self._name = f"The view {name}" if name else "The view"
         self._check = check
 
     def get(self, id: str) -> Entry[V] | None:
@@ -122,8 +122,8 @@ class View(Generic[V]):
             if reached < version:
                 shown = f"shows version {reached} of {id!r}" if reached else f"knows of no event of {id!r}"
                 raise TimeoutError(
-                    f"{self._name} {shown}, and did not show version {version} within {deadline_s:g} s: wait longer, "
-                    "or ask the entity itself"
+                    f"{self._name} {shown}, and did not show version {version} within {deadline_s:g} s. Raise "
+                    "deadline_s, or query the entity itself."
                 ) from None
         finally:
             self._values.forget(id, seen.set)

@@ -223,7 +223,7 @@ class AiohttpTransport:
     async def connect(self, address: str, opened: Callable[[Link], LinkHandler]) -> None:
         """Raises ``ConnectionFailed``."""
         if self._closing:
-            raise ConnectionFailed(address, "this node stops")
+            raise ConnectionFailed(address, "this node is stopping")
         session = self._session
         if session is None:
             session = self._session = aiohttp.ClientSession(

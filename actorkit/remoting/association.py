@@ -127,7 +127,7 @@ class Association:
                 return self._on_batch(body)
             handle = self._TRANSITIONS.get((self.state, kind))
             if handle is None:
-                raise FrameError(f"a {kind.name} frame came where none may come ({self.state.value})")
+                raise FrameError(f"An unexpected {kind.name} frame arrived in the state {self.state.value}.")
             self._heard_s = now_s
             return handle(self, body)
         except FrameError as error:
@@ -149,11 +149,11 @@ class Association:
 
     def _on_heartbeat(self, body: Body) -> Sequence[msgspec.Struct]:
         if body:
-            raise FrameError(f"a heartbeat carries nothing, this one has {len(body)} bytes")
+            raise FrameError(f"A heartbeat must be empty, but this one has {len(body)} bytes.")
         return ()
 
     def _on_farewell(self, body: Body) -> Sequence[msgspec.Struct]:
-        self.end("it has stopped in an orderly way")
+        self.end("the peer has shut down")
         return ()
 
     # ----------------------------------------------------------------------------------------------- the initiator's
@@ -163,7 +163,10 @@ class Association:
         local = self._local
         oldest, newest = local.versions
         if not oldest <= challenge.version <= newest:
-            raise FrameError(f"it wants to speak protocol {challenge.version}, this node speaks {oldest} to {newest}")
+            raise FrameError(
+                f"The peer wants protocol {challenge.version}, but this node supports {oldest} to {newest}. Upgrade "
+                "one release at a time."
+            )
         if challenge.authenticated != bool(local.secret):
             raise FrameError(_one_has_no_secret(ours=bool(local.secret)))
         self.peer = Peer(NodeId(challenge.name, challenge.incarnation), challenge.address, challenge.version)
@@ -181,14 +184,14 @@ class Association:
     def _on_accepted(self, body: Body) -> Sequence[msgspec.Struct]:
         assert self._secrets is not None
         if not self._secrets.proves("acceptor", decode(Accepted, body).proof):
-            raise FrameError("it does not know the cluster's secret")
+            raise FrameError("The peer does not know the cluster's secret. Check that both nodes use the same journal.")
         self._open(ours="initiator", theirs="acceptor")
         return ()
 
     def _on_refusal(self, body: Body) -> Sequence[msgspec.Struct]:
         refusal = decode(Refusal, body)
         self.reason = refusal.reason
-        self.end(f"it refuses: {refusal.why}")
+        self.end(f"the peer refuses the connection: {refusal.why}")
         return ()
 
     # ------------------------------------------------------------------------------------------------ the acceptor's
@@ -228,7 +231,7 @@ class Association:
         if self._secrets.proves("initiator", decode(Proof, body).proof):
             self.state = AssociationState.JUDGING
         else:
-            self.refuse(RefusalReason.SECRET, "the proof does not fit this cluster's secret")
+            self.refuse(RefusalReason.SECRET, "the proof does not match this cluster's secret")
         return ()
 
     def accept(self) -> None:
@@ -265,7 +268,7 @@ class Association:
             assert self._sealer is not None
             self.says_why = True
             self.outgoing.append(self._sealer.seal(FrameKind.FAREWELL))
-        self.end("this node stops")
+        self.end("this node is stopping")
 
     def end(self, why: str) -> None:
         """Ends the association, in any state. The first reason stays."""
@@ -283,7 +286,7 @@ class Association:
                 self.end(f"the handshake took more than {settings.handshake_timeout_s:g} s ({self.state.value})")
             return
         if now_s >= self._heard_s + settings.idle_timeout_s:
-            self.end(f"nothing was heard of it for {settings.idle_timeout_s:g} s")
+            self.end(f"nothing was received for {settings.idle_timeout_s:g} s")
         elif now_s >= self._said_s + settings.heartbeat_s:
             assert self._sealer is not None
             self._said_s = now_s
@@ -316,4 +319,4 @@ _Handler = Callable[[Association, Body], Sequence[msgspec.Struct]]
 
 def _one_has_no_secret(*, ours: bool) -> str:
     has, lacks = ("this node", "the other") if ours else ("the other node", "this one")
-    return f"{has} has a secret and {lacks} has none: give all nodes of a cluster the same"
+    return f"{has} has a secret and {lacks} has none. Give all nodes of a cluster the same secret"

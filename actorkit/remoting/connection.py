@@ -191,7 +191,7 @@ class Connection:
     def _tick(self) -> None:
         now_s = self._loop.time()
         if not self.writable_now and now_s >= self._stalled_at_s + self._stalled_max_s:
-            self.association.end(f"it has taken nothing for {self._stalled_max_s:g} s")
+            self.association.end(f"the peer has accepted no data for {self._stalled_max_s:g} s")
         self.association.tick(now_s)
         self.settle()
         if not self._ended:

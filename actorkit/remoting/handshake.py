@@ -140,7 +140,7 @@ def decode(part: type[Part], body: bytes | memoryview) -> Part:
     try:
         decoded = _decoders[part].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise FrameError(f"this is no {part.__name__}: {error}") from error
+        raise FrameError(f"The frame is not a valid {part.__name__}: {error}") from error
     assert isinstance(decoded, part)
     return decoded
 

@@ -119,7 +119,7 @@ class Peering:
         self._flush()
         self._running = False
         for address in list(self._dials):
-            self._abandon(address, "this node stops")
+            self._abandon(address, "this node is stopping")
         for connection in [*self._strangers, *self.open.values()]:
             connection.association.bid_farewell()
             connection.finish()
@@ -129,7 +129,7 @@ class Peering:
         for route in self.routes.values():
             if route.outbox:
                 self._discard(route)
-                self._upper.tell(Unreachable(route.address, "this node stops"))
+                self._upper.tell(Unreachable(route.address, "this node is stopping"))
         if self._tasks:
             await asyncio.wait(self._tasks)
         await self._transport.close()
@@ -280,7 +280,7 @@ class Peering:
 
     def _waited_in_vain(self, route: Route) -> None:
         del self._timers[route.address]
-        self._give_up(route, "it refused our connection in favour of its own, which did not come")
+        self._give_up(route, "the peer refused this connection in favour of its own, which never arrived")
 
     def _abandon(self, address: str, why: str) -> None:
         """Ends an attempt of ours, if there is one, without telling anybody."""
@@ -298,7 +298,7 @@ class Peering:
         peer = connection.association.peer
         assert peer is not None
         if dial is None:
-            connection.association.end("it is no longer wanted")
+            connection.association.end("the connection is no longer needed")
         elif peer.address == address:
             connection.association.prove()
         else:
@@ -312,7 +312,7 @@ class Peering:
         other = self._route(address) if address != self._local.address else None
         if other is None or other.state is RouteState.BACKOFF:
             self._discard(route)
-            self._upper.tell(Unreachable(old, f"it calls itself {address}, which is not reachable"))
+            self._upper.tell(Unreachable(old, f"it advertises the address {address}, which is not reachable"))
             return
         if len(self._aliases) >= self._settings.peers_max:
             self._aliases.clear()
@@ -360,10 +360,12 @@ class Peering:
         self._aliases.pop(peer.address, None)
         route = self._route(peer.address) if self._running and peer.address != self._local.address else None
         if route is None:
-            association.refuse(RefusalReason.BUSY, f"there is no room for a peer at {peer.address}")
+            association.refuse(
+                RefusalReason.BUSY, f"there is no room for a peer at {peer.address} (RemotingSettings.peers_max)"
+            )
             return
         if not self._upper.expects(peer.address):
-            association.refuse(RefusalReason.UNEXPECTED, f"nobody is known here at {peer.address}")
+            association.refuse(RefusalReason.UNEXPECTED, f"no peer at {peer.address} is known here")
             return
         current = self.open.get(peer.address)
         existing = None
@@ -386,7 +388,7 @@ class Peering:
         """Somebody has connected, and has to say who that is."""
         if len(self._strangers) >= self._settings.unauthenticated_max:
             self.counters.connections_turned_away += 1
-            next(iter(self._strangers)).end("others want to come in, and this handshake was not over")
+            next(iter(self._strangers)).end("too many handshakes are in progress, and this one was the oldest")
         connection = self._connection(link)
         self._strangers[connection] = None
         return connection

@@ -66,8 +66,8 @@ class Remoting:
         local = Local(node=node, address=address, secret=checked_secret(secret), versions=versions)
         if not (local.secret or transport.private or is_loopback(self.listens)):
             raise ConfigurationError(
-                f"remoting does not listen on {self.listens} without authentication, since anybody there could be a "
-                "node: set a secret (the same on all nodes) or mutual TLS, or listen on 127.0.0.1"
+                f"Remoting does not listen on {self.listens} without authentication, because any host could then act "
+                "as a node. Set the same secret on all nodes, use mutual TLS, or listen on 127.0.0.1."
             )
         self.expects: Callable[[str], bool] = lambda address: True
         """True if a node that has the secret, and calls itself by this address, may connect."""
@@ -84,7 +84,9 @@ class Remoting:
         """
         self._codec.declare(message_type)
         if message_type in self.receivers:
-            raise DeclarationError(f"messages of the type {message_type.__qualname__} have a receiver already")
+            raise DeclarationError(
+                f"Messages of the type {message_type.__qualname__} already have a receiver. Register each type once."
+            )
         self.receivers[message_type] = receive
 
     def subscribe(self, changed: Callable[[PeerEvent], None]) -> None:

@@ -19,8 +19,8 @@ def checked_secret(secret: str | bytes | None) -> bytes:
     data = secret.encode() if isinstance(secret, str) else secret
     if len(data) < SECRET_MIN_BYTES:
         raise ConfigurationError(
-            f"the secret of remoting has at least {SECRET_MIN_BYTES} bytes, this one has {len(data)}: make one with "
-            "python -c 'import secrets; print(secrets.token_hex(32))'"
+            f"The remoting secret must have at least {SECRET_MIN_BYTES} bytes, but this one has {len(data)}. Create "
+            "one with: python -c 'import secrets; print(secrets.token_hex(32))'"
         )
     return data
 
@@ -30,7 +30,7 @@ def host_and_port(address: str) -> tuple[str, int]:
     host, colon, port = address.rpartition(":")
     host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 0xFFFF:
-        raise ConfigurationError(f"{address!r} is no address of a node: expected host:port")
+        raise ConfigurationError(f"{address!r} is not a valid address. Use the form host:port.")
     return host, int(port)
 
 

@@ -172,7 +172,7 @@ class Entities:
             entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reopen, calls)
         except Exception as error:  # noqa: BLE001 - a constructor may raise anything; its callers are told
             without_frames(error)
-            failure = Unavailable(str(pid), f"it cannot be made: {error!r}")
+            failure = Unavailable(str(pid), f"its constructor raised {error!r}")
             failure.__cause__ = error
             for call in calls:
                 call.fail(failure)
@@ -201,7 +201,9 @@ class Entities:
         if entity is None:
             self.remove(ended)
             for call in ended.take_back():
-                call.fail(Unavailable(str(ended.pid), "it cannot be made again: its constructor has raised"))
+                call.fail(
+                    Unavailable(str(ended.pid), "its constructor raised an exception when the entity was reloaded")
+                )
             return
         entity.predecessor = ended
         self._services.begin_task(self._openings.open(entity), "actorkit.opening")

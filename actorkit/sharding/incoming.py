@@ -55,9 +55,14 @@ class Incoming:
             # Hashing takes long, and an entity that is in memory knows its shard.
             shard = region.shard_of(str(pid)) if entity is None else region.shards[entity.shard.number]
             if message.shard != shard.number:
-                raise ConfigurationError(f"{pid} is not in shard {message.shard}: the number of shards differs")
+                raise ConfigurationError(
+                    f"{pid} is not in shard {message.shard}, so the nodes disagree on the number of shards. Check that "
+                    "they use the same journal."
+                )
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-            why = f"the node at {self._remoting.address}, which owns it, cannot take it: {str(error) or repr(error)}"
+            why = (
+                f"its owner, the node at {self._remoting.address}, cannot accept the call: {str(error) or repr(error)}"
+            )
             self._fail(sender, message.number, pid, Unavailable(str(pid), why))
             return
         if region.is_stopping or message.tenure != shard.served_tenure:
@@ -101,10 +106,13 @@ class Incoming:
             full = self._remoting.full(sender, fill)
             if call.handler.kind == "query":
                 return full
-            why = f"its reply of {len(reply)} bytes finds no room: {full.what} is at its limit ({full.limit})"
+            why = (
+                f"its reply of {len(reply)} bytes cannot be sent, because {full.what} is full (limit: {full.limit}). "
+                f"Raise {full.setting}"
+            )
         except WireError as unfit:
-            why = f"its reply cannot travel: {unfit}"
-        return OutcomeUnknown(str(call.pid), f"it was executed, but {why}")
+            why = f"its reply cannot be sent: {unfit}"
+        return OutcomeUnknown(str(call.pid), f"the call was executed, but {why}")
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
         """Tells the sender, however much waits for it already: there is at most one answer for each of its calls."""
@@ -112,7 +120,7 @@ class Incoming:
         try:
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(error, str(pid)), stamp), inf)
         except WireError as unfit:
-            unknown = OutcomeUnknown(str(pid), f"how it ended cannot travel: {unfit}")
+            unknown = OutcomeUnknown(str(pid), f"its error cannot be sent to the caller: {unfit}")
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(unknown, str(pid)), stamp), inf)
 
     def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:

@@ -234,7 +234,7 @@ class Leases:
         owners, now_s = set(of_shards), self._loop.time()
         if not owners <= self._said_owners or (owners and now_s >= self._say_again_s):
             self._say_again_s = now_s + _SAY_AGAIN_S
-            hint = "they hand these shards over, or are gone soon"
+            hint = "These nodes will hand off the shards, or their leases will expire."
             _log.info("leases.waiting", owners=sorted(owners), shards=len(of_shards), hint=hint)
         self._said_owners = owners
 

@@ -110,8 +110,12 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
                 if refusal is not None:
                     return refusal
             except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
-                return OutcomeUnknown(self.target, f"it was refused for a reason that cannot be read: {error}")
-        return OutcomeUnknown(self.target, f"it ended in {self.kind!r}, unknown to this version: {self.why}")
+                return OutcomeUnknown(
+                    self.target, f"the call was rejected, but the rejection cannot be decoded: {error}"
+                )
+        return OutcomeUnknown(
+            self.target, f"the call ended in {self.kind!r}, which this version does not know: {self.why}"
+        )
 
 
 class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-reply"):
@@ -166,7 +170,9 @@ def failure_of(error: BaseException, target: str) -> Failure:
         try:
             return Failure(_REJECTED, error.code, details=encode_rejection(b"", error))
         except (TypeError, ValueError, OverflowError, RecursionError) as unfit:
-            return Failure(_NAMES[HandlerFailed], target, _text(f"its refusal {error.code!r} cannot travel: {unfit}"))
+            return Failure(
+                _NAMES[HandlerFailed], target, _text(f"its rejection {error.code!r} cannot be serialized: {unfit}")
+            )
     if isinstance(error, Overloaded):
         return Failure(
             _OVERLOADED, _text(error.what), _text(error.setting), limit=error.limit, retry_after_s=error.retry_after_s

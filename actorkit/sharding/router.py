@@ -120,14 +120,14 @@ class Router:
         call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
         if not self._drives(call):
-            return Unavailable(str(call.pid), "its workflow is not run here any more")
+            return Unavailable(str(call.pid), "the calling workflow run has moved to another node")
         if remaining_s <= 0:
-            return Unavailable(str(call.pid), "too little time was left to send it")
+            return Unavailable(str(call.pid), "too little time was left before the deadline to send the call")
         try:
             if not self._remoting.send(node, _message(dispatch, remaining_s, now_s - call.begun_s, self._stamps.last)):
                 return self._remoting.full(node)
         except WireError as error:
-            return Unavailable(str(call.pid), f"it cannot be sent to {node}: {error}")
+            return Unavailable(str(call.pid), f"the call cannot be sent to {node}: {error}")
         call.progress = "running"
         self.sent += 1
         return None

@@ -37,7 +37,7 @@ __all__ = ["TICK_S", "Dispatch", "Routing", "Shed"]
 TICK_S: Final = 0.25
 """The interval at which ``tick`` is called while calls wait."""
 _NUMBER_BYTES: Final = 6
-_NO_OWNERS: Final = "no node of the cluster owns shards, as all have owns=False: start one that does"
+_NO_OWNERS: Final = "no node of the cluster owns shards, because all have owns=False. Start a node that does"
 _by_order = attrgetter("order")
 
 

@@ -79,7 +79,10 @@ class Codec:
         tag = _tag_of(message_type)
         known = self._types.get(tag)
         if known is not None:
-            raise DeclarationError(f"the tag {tag!r} of {message_type.__qualname__} is taken by {known.__qualname__}")
+            raise DeclarationError(
+                f"{message_type.__qualname__} uses the tag {tag!r}, which is taken by {known.__qualname__}. Give it "
+                "another tag."
+            )
         _check_type(message_type, self.settings.depth_max)
         self._tags[message_type] = tag
         self._types[tag] = message_type
@@ -125,7 +128,7 @@ class Codec:
         try:
             raws = self._decode_raws(body)
         except _UNDECODABLE as error:
-            raise FrameError(f"a batch is an array of messages, this is none: {error}") from error
+            raise FrameError(f"A batch must be an array of messages, but this one is not: {error}") from error
         messages: list[msgspec.Struct] = []
         errors: list[WireError] = []
         for raw in raws:
@@ -149,7 +152,7 @@ class Codec:
         return message
 
     def _nothing_declared(self, data: object) -> Any:
-        raise TypeError("no message type is declared here")
+        raise TypeError("No message type is declared on this node.")
 
     def _prepare(self) -> None:
         self._prepared = True
@@ -183,9 +186,11 @@ class _Walk:
             walker.skip()
             length: int = walker.tell() - begin
         except (msgpack.UnpackException, ValueError) as error:
-            raise FrameError(f"{size} bytes are no MessagePack: {type(error).__name__} {error}".rstrip()) from error
+            raise FrameError(
+                f"{size} bytes are not valid MessagePack: {type(error).__name__} {error}".rstrip()
+            ) from error
         if length != size:
-            raise FrameError(f"after a MessagePack value of {length} bytes {size - length} more follow")
+            raise FrameError(f"A MessagePack value of {length} bytes is followed by {size - length} extra bytes.")
         if small:
             self._walker = walker
 
@@ -193,11 +198,12 @@ class _Walk:
 def _tag_of(message_type: type[msgspec.Struct]) -> str:
     name = getattr(message_type, "__qualname__", repr(message_type))
     if not isinstance(message_type, type) or not issubclass(message_type, msgspec.Struct):
-        raise DeclarationError(f"{name} is no message type: make it a msgspec.Struct")
+        raise DeclarationError(f"{name} is not a message type. Make it a msgspec.Struct.")
     config = message_type.__struct_config__
     if not config.array_like or not isinstance(config.tag, str) or not 1 <= len(config.tag) <= TAG_MAX_CHARS:
         raise DeclarationError(
-            f"{name} is no message type: declare it with array_like=True and a tag of 1 to {TAG_MAX_CHARS} characters"
+            f"{name} is not a message type. Declare it with array_like=True and a tag of 1 to {TAG_MAX_CHARS} "
+            "characters."
         )
     return config.tag
 
@@ -210,13 +216,13 @@ def _check_type(message_type: type[msgspec.Struct], depth_max: int) -> None:
 
 def _check(info: inspect.Type, where: str, above: tuple[type, ...], depth_left: int) -> None:
     if depth_left == 0:
-        raise DeclarationError(f"{where} nests too deeply: carry that part as bytes of its own")
+        raise DeclarationError(f"{where} nests too deeply. Encode that part separately, and send it as bytes.")
     left = depth_left - 1
     if isinstance(info, inspect.Metadata):
         _check(info.type, where, above, depth_left)
     elif isinstance(info, inspect.StructType):
         if info.cls in above:
-            raise DeclarationError(f"{where} contains itself, so that it could nest without end: use a list of parts")
+            raise DeclarationError(f"{where} contains itself, so it could nest without limit. Use a list of parts.")
         for field in info.fields:
             _check(field.type, f"{where}.{field.name}", (*above, info.cls), left)
     elif isinstance(info, _COLLECTIONS):
@@ -235,6 +241,6 @@ def _check(info: inspect.Type, where: str, above: tuple[type, ...], depth_left: 
             _check(field.type, f"{where}.{field.name}", (*above, info.cls), left)
     elif not isinstance(info, _LEAVES):
         raise DeclarationError(
-            f"{where} admits anything ({type(info).__name__}): name its type, or carry bytes that are decoded where "
-            "their type is known"
+            f"{where} admits anything ({type(info).__name__}). Declare a concrete type, or send bytes and decode them "
+            "where their type is known."
         )

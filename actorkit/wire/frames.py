@@ -110,19 +110,19 @@ def open_handshake(frame: bytes) -> tuple[FrameKind, bytes]:
     """Returns the kind and body of a handshake frame. Raises ``FrameError``."""
     kind, version, counter = _prefix(frame)
     if version != 0 or counter != 0 or frame[_PREFIX_BYTES:HEADER_BYTES] != _NO_MAC:
-        raise FrameError(f"a {kind.name} frame of version {version} came before the handshake was over")
+        raise FrameError(f"A {kind.name} frame of version {version} arrived before the handshake was complete.")
     if len(frame) > HEADER_BYTES + HANDSHAKE_BODY_MAX_BYTES:
-        raise FrameError(f"a {kind.name} frame of {len(frame)} bytes is larger than a handshake needs")
+        raise FrameError(f"A {kind.name} frame of {len(frame)} bytes is too large for a handshake.")
     return kind, frame[HEADER_BYTES:]
 
 
 def _prefix(frame: bytes) -> tuple[FrameKind, int, int]:
     if len(frame) < HEADER_BYTES:
-        raise FrameError(f"{len(frame)} bytes are no frame: its header alone has {HEADER_BYTES}")
+        raise FrameError(f"{len(frame)} bytes are too few for a frame, whose header has {HEADER_BYTES}.")
     version, number, zero, counter = _PREFIX.unpack_from(frame)
     kind = _KINDS.get(number)
     if kind is None or zero:
-        raise FrameError(f"there are no frames of kind {number} with flags {zero}")
+        raise FrameError(f"The frame has the unknown kind {number} or flags {zero}.")
     return kind, version, counter
 
 
@@ -169,14 +169,17 @@ class Opener:
     def open(self, frame: bytes) -> tuple[FrameKind, memoryview]:
         """The kind and the body of the next frame. Raises ``FrameError`` where it is not that."""
         if len(frame) > self._limit:
-            raise FrameError(f"a frame of {len(frame)} bytes exceeds the limit of {self._limit}")
+            raise FrameError(
+                f"A frame of {len(frame)} bytes exceeds the limit of {self._limit}. Use the same WireSettings on all "
+                "nodes."
+            )
         prefix, kind, wrong = frame[:_PREFIX_BYTES], FrameKind.BATCH, ""
         # Most frames are the batch that is due, which one comparison tells.
         if len(frame) < HEADER_BYTES or prefix != _PREFIX.pack(self._version, _BATCH, 0, self._counter):
             kind, version, counter = _prefix(frame)
             if version != self._version or counter != self._counter:
                 due = f"{self._counter} of version {self._version}"
-                wrong = f"frame {counter} of version {version} came where {due} was due"
+                wrong = f"Frame {counter} of version {version} arrived where {due} was expected."
         body = memoryview(frame)[HEADER_BYTES:]
         expected = _NO_MAC
         if self._keyed is not None:
@@ -185,7 +188,7 @@ class Opener:
             mac.update(body)
             expected = mac.digest()
         if not compare_digest(frame[_PREFIX_BYTES:HEADER_BYTES], expected):
-            raise FrameError("a frame was not made by the peer of this session: its MAC is wrong")
+            raise FrameError("The frame's MAC is wrong, so it was damaged or does not come from this session's peer.")
         if wrong:
             raise FrameError(wrong)
         self._counter += 1

@@ -231,7 +231,9 @@ class RunReference(Generic[P, R]):
             TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Rewinder):
-            raise TypeError(f"{self!r} is rewound outside of entities and workflows")
+            raise TypeError(
+                f"rewind() of {self!r} cannot be used in an entity or a workflow. Use a reference from system.get()."
+            )
         return await self._target.rewind(self._pid, step, force=force)
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
@@ -241,7 +243,7 @@ class RunReference(Generic[P, R]):
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:
         target = self._target
         if not isinstance(target, Follower):
-            raise TypeError(f"{self!r} was asked for in an entity, which cannot wait: self.send(run.start(...)) it")
+            raise TypeError(f"An entity cannot wait for the result of {self!r}. Use self.send(run.start(...)) instead.")
         return cast("R", await target.result(self._pid, cast("Call[bool] | None", start), self._reply))
 
     def _method(self, name: str) -> Method[..., None]:

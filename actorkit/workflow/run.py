@@ -1,4 +1,4 @@
-"""Run: what the body of a workflow is given, instead of the world."""
+"""`Run`, the workflow function's deterministic access to time, randomness, entities and signals."""
 
 from __future__ import annotations
 
@@ -49,20 +49,21 @@ class Beginner(Protocol[P]):
 
 
 class Run:
-    """One run of a workflow, for its body.
+    """The first argument of a workflow function.
 
-    The body is run again from its journal whenever a process has gone, so it takes time, ids and randomness from here,
-    and does everything else in steps: calls of entities, and functions marked with ``@step``. Each step acts once for
-    the entities that it calls. What ``asyncio`` has for waiting works as ever, and outlives the process.
+    After a crash or a passivation, the function is replayed from the run's history, so it must be deterministic. Take
+    time, ids and randomness from this object. Put all side effects in steps: calls to entities, and functions marked
+    with `@step`. An entity command that is a step takes effect once. `asyncio.sleep`, `asyncio.timeout` and
+    `asyncio.gather` work as usual, and survive restarts.
     """
 
     __slots__ = ("_execution", "_random", "_seed", "id", "version")
 
     def __init__(self, execution: Execution, id: str, version: int, seed: int) -> None:
         self.id: Final = id
-        """The id under which it was started."""
+        """The id of the run."""
         self.version: Final = version
-        """The ``@workflow(version=...)`` that it has begun with: a newer one asks for it where the code has changed."""
+        """The `@workflow(version=...)` with which the run started. Branch on it where the code has changed."""
         self._execution = execution
         self._seed = seed
         self._random: Random | None = None
@@ -70,19 +71,19 @@ class Run:
 
     @property
     def now(self) -> datetime:
-        """The time of the newest thing that the run was told, in UTC: the same when it is run again."""
+        """The time of the run's latest recorded outcome, in UTC. It is the same on replay."""
         self._execution.look_at_clock()
         return _EPOCH_UTC + timedelta(microseconds=self._execution.loop.now_us)
 
     @property
     def random(self) -> Random:
-        """Random numbers that are the same when it is run again. Not for secrets."""
+        """A random number generator that gives the same numbers on replay. Do not use it for secrets."""
         if self._random is None:
             self._random = Random(self._seed)  # noqa: S311 - as the docstring says
         return self._random
 
     def new_id(self) -> str:
-        """A new unique id: 32 lower-case hexadecimal digits, the same when it is run again."""
+        """Returns a new unique id of 32 lowercase hexadecimal digits. It is the same on replay."""
         return f"{self.random.getrandbits(128):032x}"
 
     @overload
@@ -90,7 +91,15 @@ class Run:
     @overload
     def get(self, cls: Addressed[S], id: str) -> S: ...
     def get(self, cls: Any, id: str) -> Any:
-        """A reference to an entity, or to another workflow's run, whose calls are steps of this run."""
+        """Returns a reference to an entity or to another run. Each call through it is a step of this run.
+
+        Args:
+            cls: An entity class, or a function marked with `@workflow`.
+            id: The id of the entity or run.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
+        """
         if not isinstance(cls, type):
             return cls.reference(self._execution, id)
         entity_type = entity_type_of(cls)
@@ -100,12 +109,19 @@ class Run:
     def do(
         self, call: Coroutine[Any, Any, T], *, undo: Coroutine[Any, Any, object] | Undo[T]
     ) -> Coroutine[Any, Any, T]:
-        """A step that is undone if the run fails: ``await run.do(pool.reserve(3), undo=pool.release)``.
+        """Runs a step that is compensated if the run fails: `await run.do(pool.reserve(3), undo=pool.release)`.
 
-        ``undo`` is a call, or a method or ``@step`` function that takes the step's result. Undos run after everything
-        else, the newest first; one that is refused does not keep the others from running. A step whose result nobody
-        got, since its time was up, is undone also if the run succeeds. If ``call`` awaits another run, ``undo`` gets
-        that run's result, and does not run if that run was rejected or cancelled.
+        Compensations run last, newest first. A rejected compensation does not stop the others. If the workflow stopped
+        waiting for the step and never got its result, the step is compensated even when the run succeeds.
+
+        Args:
+            call: The step: a call to an entity, a `@step` function or another run.
+            undo: The compensation: a call, or a method or `@step` function that takes the step's result. If `call`
+                awaits another run, `undo` gets that run's result, and does not run if that run was rejected or
+                cancelled.
+
+        Returns:
+            A coroutine for the step's result.
         """
         return self._execution.do(call, undo)
 
@@ -119,27 +135,44 @@ class Run:
         attempts: int | None = None,
         timeout_s: float | None = None,
     ) -> T:
-        """Runs a closure as a step: ``await run.step("fetch", lambda: fetch(url), returns=str)``.
+        """Runs a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
-        This is for libraries that build on workflows. Prefer ``@step``, which also compares the arguments on replay.
+        This is for libraries that build on workflows. Prefer `@step`, which also compares the arguments on replay.
 
-        ``name`` identifies the step in the history, and may be used many times. ``function`` is called for each
-        attempt, with the context variables of the caller. It must not change the workflow function's variables, because
-        a replay does not call it. ``returns`` is the type of the result; the default allows ``None``, numbers, text,
-        bytes, and lists and dicts of these. If ``about`` differs on replay, the run is held. ``attempts`` and
-        ``timeout_s`` are those of ``@step``.
+        Args:
+            name: Identifies the step in the history. It may be used many times.
+            function: Called for each attempt, with the caller's context variables. It must not change the workflow
+                function's variables, because a replay does not call it.
+            returns: The type of the result. The default allows `None`, numbers, text, bytes, and lists and dicts of
+                these.
+            about: A value that is compared on replay. If it differs, the run is held.
+            attempts: As for `@step`.
+            timeout_s: As for `@step`.
 
-        Returns the stored result. Raises the function's ``Rejected``, and ``StepFailed`` after the last attempt.
+        Returns:
+            The stored result.
+
+        Raises:
+            Rejected: The function raised it.
+            StepFailed: The last attempt failed.
         """
         work = closure_call(name, function, attempts, timeout_s)
         step = self._execution.begin_step(name, digest_of(about), work, result_encoding(returns))
         return cast("T", await step.future)
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
-        """Waits for a signal of this type, which somebody sends with ``signal(...)``: for ever, unless given a timeout.
+        """Waits for a signal that was or will be sent with `RunReference.signal`.
 
-        ``about`` binds it to what is decided: a signal counts only if it is sent about an equal value. It is shown in
-        the run's ``status()``. A wait that is cancelled or times out consumes no signal.
+        There is no time limit unless you use `asyncio.timeout`. A wait that is cancelled or times out consumes no
+        signal.
+
+        Args:
+            signal: The type of the signal.
+            about: The subject of the decision. Only a signal sent with an equal `about` counts. The run's `status()`
+                shows it.
+
+        Returns:
+            The signal's value.
         """
         name = f"signal {signal.__name__}"
         wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
@@ -147,25 +180,36 @@ class Run:
         return cast("T", await self._execution.begin_step(name, wait.about, wait, reply).future)
 
     def publish(self, part: object, *, channel: str = "") -> None:
-        """Streams a part to those who read ``parts(channel=...)``. In a step, use the function ``publish``.
+        """Streams a chunk of output to the readers of `RunReference.parts`. In a step, use `actorkit.publish`.
 
-        A part is a number, text, bytes or a date, or a list or dict of these, of up to 64 KiB. Raises ``TypeError`` for
-        other values, and ``ValueError`` for an invalid channel name.
+        Args:
+            part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
+            channel: The name of the channel. Readers select it with `parts(channel=...)`.
+
+        Raises:
+            TypeError: The value has another type or is too large.
+            ValueError: The channel name is invalid.
         """
         self._execution.on_said(encode_part(part), checked_channel(channel))
 
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Ends here and begins anew, as the same run with a new history: ``run.again(watch, since=run.now)``.
+        """Restarts the run under the same id with an empty history: `run.again(watch, since=run.now)`.
 
-        For runs that go on for long, whose history would grow. What was done stays; signals that were not heard wait.
-        Give it the workflow itself.
+        Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
+        and unconsumed signals carry over. This method does not return.
+
+        Args:
+            workflow: The workflow that is running.
+            *args: The new arguments.
+            **kwargs: The new keyword arguments.
         """
         raise Again(workflow.beginning(*args, **kwargs))
 
     def commit(self) -> None:
-        """Makes the run final: what was done stays, and it cannot be cancelled any more.
+        """Marks the point of no return. Completed steps will not be compensated, and the run can no longer be
+        cancelled.
 
-        What comes after it must not be refused: a refusal then holds the run.
+        Later steps must not be rejected: an uncaught rejection after this point holds the run.
         """
         self._execution.commit()
 
@@ -191,6 +235,6 @@ def digest_of(value: object) -> bytes:
     try:
         return blake2b(msgspec.msgpack.encode(canonical(value)), digest_size=16).digest()
     except RecursionError:
-        raise DeclarationError("the value of about= is nested too deeply, or contains itself: flatten it") from None
+        raise DeclarationError("The value of about= is nested too deeply, or contains itself. Flatten it.") from None
     except (TypeError, ValueError, OverflowError) as error:
-        raise DeclarationError(f"{repr(value)[:100]} cannot be told from others: {error}") from error
+        raise DeclarationError(f"The value of about=, {repr(value)[:100]}, cannot be serialized: {error}") from error

@@ -12,27 +12,38 @@ from pathlib import Path
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 
-from _ext import api, cli, links, metrics, settings
+from docs._ext import api, cli, docstrings, links, metrics, settings
 
 _GENERATORS = {"api": api.markdown, "cli": cli.markdown, "metrics": metrics.markdown, "settings": settings.markdown}
 _GENERATED = re.compile(r"^<!-- generated: (\w+) -->$", re.MULTILINE)
+
+
+def _contents(index: str, folder: Path) -> str:
+    """The sidebar lists a folder's pages in the order of the links on its index page, and then all its other pages."""
+    linked = dict.fromkeys(re.findall(r"\]\(([\w-]+)\.md\)", index))
+    others = sorted({page.stem for page in folder.glob("*.md")} - {"index", *linked})
+    return "\n".join(["", "```{toctree}", ":hidden:", "", *linked, *others, "```", ""])
 
 
 def _read(app: Sphinx, name: str, source: list[str]) -> None:
     page = Path(app.env.doc2path(name))
     if page.suffix == ".md":
         text = links.for_the_site(source[0], page, Path(app.srcdir))
+        if name.endswith("/index"):
+            text += _contents(text, page.parent)
         source[0] = _GENERATED.sub(lambda found: _GENERATORS[found[1]](), text)
 
 
 def _always_outdated(app: Sphinx, env: BuildEnvironment, *_: set[str]) -> list[str]:
     """Sphinx cannot tell when the code behind a generated page, or an included file, has changed."""
     texts = {name: Path(env.doc2path(name)).read_text(encoding="utf-8") for name in env.found_docs}
-    return [name for name, text in texts.items() if _GENERATED.search(text) or links.INCLUDE.search(text)]
+    generated = [name for name, text in texts.items() if _GENERATED.search(text) or links.INCLUDE.search(text)]
+    return generated + [name for name in texts if name.endswith("/index")]
 
 
 def setup(app: Sphinx) -> dict[str, bool]:
     api.write_pages(Path(app.srcdir) / "reference" / "api")
+    docstrings.connect(app)
     app.connect("source-read", _read)
     app.connect("env-get-outdated", _always_outdated)
     return {"parallel_read_safe": True}

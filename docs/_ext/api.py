@@ -8,7 +8,7 @@ import warnings
 from pathlib import Path
 from types import ModuleType
 
-from _ext.library import prose, table
+from docs._ext.library import prose, table
 from tests.compatibility.inventory import PUBLIC_MODULES
 
 

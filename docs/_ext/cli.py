@@ -22,10 +22,13 @@ def commands(command: click.Command, name: str, parent: click.Context | None = N
                 yield from commands(child, child_name, context)
 
 
+def name_of(context: click.Context) -> str:
+    return f"{name_of(context.parent)} {context.info_name}" if context.parent else str(context.info_name)
+
+
 def markdown() -> str:
     sections = []
     for context in commands(main, "actorkit"):
         level = "##" if context.parent is None or context.parent.parent is None else "###"
-        title = " ".join(word for word in context.command_path.split() if word[0].islower())
-        sections.append(f"{level} {title}\n\n```text\n{context.get_help()}\n```")
+        sections.append(f"{level} {name_of(context)}\n\n```text\n{context.get_help()}\n```")
     return "\n\n".join(sections)

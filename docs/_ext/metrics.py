@@ -10,9 +10,9 @@ from pathlib import Path
 from prometheus_client import REGISTRY
 from prometheus_client.core import Metric
 
-from _ext.library import modules, prose, table
 from actorkit import ActorSystem
 from actorkit.operations import NodeMetrics
+from docs._ext.library import modules, prose, table
 
 
 async def _of_a_node() -> list[Metric]:

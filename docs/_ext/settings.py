@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from _ext.library import modules, prose, table
 from actorkit import SystemSettings
+from docs._ext.library import modules, prose, table
 
 
 def _is_settings(cls: object) -> bool:

@@ -47,7 +47,7 @@ async def test_a_command_that_asks_a_plain_actor_fails_and_nothing_of_it_remains
         with pytest.raises(HandlerFailed) as failed:
             await entity.note()
         assert isinstance(failed.value.__cause__, RuntimeError)
-        assert "a command sends to entities only" in str(failed.value.__cause__)
+        assert "plain actor" in str(failed.value.__cause__)
         assert await entity.count() == 0
         await Talkative.target.ask("late")
         assert actor.seen == ["late"]

@@ -253,7 +253,7 @@ async def test_a_node_whose_name_another_one_has_waits_for_that_to_be_gone_and_s
     other = Node(settings(tmp_path))
     await other.start()
     try:
-        await until(lambda: "has its name" in (other.system.ready or ""))
+        await until(lambda: "same name" in (other.system.ready or ""))
         async with aiohttp.ClientSession() as session:
             client = Client(session, other)
             assert str(service.node.system.node) in (await client.get("/health/ready")).body["detail"]

@@ -140,6 +140,38 @@ print(client(tea.take(10)), next(events).event.count)
     assert printed == (["refused", "989", "10"] if site.url.startswith("sqlite") else ["998", "988", "1"])
 
 
+def test_a_script_survives_ctrl_c_and_forks_from_a_thread_under_an_event_loop(tmp_path):
+    printed = Site(tmp_path, f"sqlite:///{tmp_path}/stock.db").output("""
+import asyncio, multiprocessing, signal, threading
+from actorkit import ActorSystem, Client
+from stock import JOURNAL, Product
+
+client = Client(lambda: ActorSystem(JOURNAL, shards=2))
+
+async def interrupt(system):
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    await asyncio.Event().wait()
+
+def take():
+    with client:
+        print(client(client.get(Product, "tea").take(1)), flush=True)
+
+def fork():
+    child = multiprocessing.get_context("fork").Process(target=take)
+    child.start()
+    child.join()
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+try:
+    client.run(interrupt)
+except KeyboardInterrupt:
+    print("interrupted", flush=True)
+asyncio.run(asyncio.to_thread(fork))
+take()
+""")
+    assert printed == ["interrupted", "999", "998"]
+
+
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)
 def test_an_idle_client_holds_one_connection(site, postgres):
     async def connections():

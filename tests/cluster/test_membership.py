@@ -98,7 +98,7 @@ def test_one_that_is_started_again_takes_the_place_of_its_former_life() -> None:
     village.run(0.5)
     again = village.enter("b")
     village.run(1)
-    assert "has its name" in again.core.joining_state or "does not reach" in again.core.joining_state
+    assert "same name" in again.core.joining_state or "cannot reach" in again.core.joining_state
     village.run_until(lambda: village.agree("ab"), within_s=4.0)
 
 

@@ -283,7 +283,7 @@ def test_restore_refuses_a_newer_backup_and_a_journal_in_use_by_old_nodes(old, t
     assert actorkit("journal", "backup", url, backup).exit_code == 0
     with closing(sqlite3.connect(old)) as idle_node:
         idle_node.execute("SELECT * FROM meta").fetchall()
-        assert "stop them first" in actorkit("journal", "restore", url, backup).output
+        assert "Nodes are using" in actorkit("journal", "restore", url, backup).output
     sql(backup, "UPDATE meta SET value = 99 WHERE name = 'schema'")
     assert "schema 99" in actorkit("journal", "restore", url, backup).output
     assert list(tmp_path.glob("*.before-*")) == []

@@ -178,7 +178,7 @@ async def test_modules_come_from_where_they_come_from_here(
     monkeypatch.setattr(sqlite_process, "_MAIN", sqlite_process._MAIN.partition("from")[0] + program)
     process = sqlite_process.AppendProcess(str(file), SqliteSettings(), sqlite_process._command(), None)
     # It may have ended before it is spoken to, or after.
-    with pytest.raises(JournalUnavailable, match="its append process has ended"):
+    with pytest.raises(JournalUnavailable, match=r"append process .* has exited"):
         await process.start()
     assert process._transport is not None
     assert process._transport.get_returncode() == 42
@@ -237,7 +237,7 @@ async def test_its_time_limit_holds_although_it_was_started_by_a_thread_that_tak
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="no lock within"):
+        with pytest.raises(JournalUnavailable, match="holds the lock file"):
             await journal.append([some_append(0)])
     await journal.close()
 

@@ -81,7 +81,7 @@ async def test_a_copy_that_is_killed_is_no_journal_and_is_gone_on_with(
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", KILLED, *urls, moment)
     assert await process.wait() == -signal.SIGKILL
     copy = store_at(urls[1])
-    with pytest.raises(ConfigurationError, match="not finished"):
+    with pytest.raises(ConfigurationError, match="unfinished copy"):
         await copy.open(None)
     heard: list[tuple[str, int]] = []
     assert await copy_journal(source, copy, in_use=False, progress=lambda what, done, total: heard.append((what, done)))
@@ -111,7 +111,7 @@ async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
     with pytest.raises(ConfigurationError, match="n1 use"):
         await copy_journal(source, copy, in_use=False, progress=ignored)
     assert not await copy_journal(source, copy, in_use=True, progress=ignored)
-    with pytest.raises(ConfigurationError, match="not finished"):
+    with pytest.raises(ConfigurationError, match="unfinished copy"):
         await copy.open(None)
     await source.append([some_append(RECORDS, stream="pool/0", epoch=2)])
     # It is killed, and nobody has noticed yet.

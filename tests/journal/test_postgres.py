@@ -210,7 +210,7 @@ async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was
             postgres.start()
             assert await both.read_stream("pool/a", after=0, limit=9) == []
             standby.stop()
-            with pytest.raises(JournalUnavailable, match="a standby has replaced"):
+            with pytest.raises(JournalUnavailable, match="replaced by a standby"):
                 await both.read_stream("pool/a", after=0, limit=9)
         finally:
             await both.close()
@@ -335,7 +335,7 @@ async def test_an_older_journal_is_upgraded_while_nodes_run_and_a_newer_one_refu
     assert await running.append([some_append(0)]) == [Appended(1)]
     monkeypatch.setattr("actorkit.journal.postgres.setup.STEPS", (tables, types))
     for refused in (running.upgrade, lambda: running.open(None)):
-        with pytest.raises(ConfigurationError, match="install the newer version"):
+        with pytest.raises(ConfigurationError, match="newer version"):
             await refused()
     await running.close()
 

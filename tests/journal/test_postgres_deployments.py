@@ -208,7 +208,7 @@ async def test_the_password_function_is_called_and_its_error_is_not_shown(postgr
     def password():
         raise KeyError("Secret")
 
-    with pytest.raises(JournalUnavailable, match=r"the password function raised KeyError$"):
+    with pytest.raises(JournalUnavailable, match=r"password function .* raised KeyError\.$"):
         await PostgresJournal(postgres.url, password=password).open(4)
 
 

@@ -38,7 +38,7 @@ def test_a_password_with_special_characters_is_read_whole(password):
 
 @pytest.mark.parametrize("password", ["Sec:ret[x]=/y", "Sec/ret", "Sec@ret/x", "12/Secret", "x@Secret/y@z", "x@ret?y"])
 def test_a_password_with_an_unescaped_separator_is_refused_and_not_shown(password):
-    with pytest.raises(ConfigurationError, match="percent-encode") as raised:
+    with pytest.raises(ConfigurationError, match="%2F") as raised:
         parse_address(f"postgresql://app:{password}@db:5432/shop", {})
     assert "ret" not in str(raised.value)
 

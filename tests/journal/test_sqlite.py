@@ -260,7 +260,7 @@ async def test_a_file_that_another_process_has_locked_is_unavailable(journal: Sq
     journal = await opened(file, busy_timeout_s=0.05)
     foreign = sqlite3.connect(file, isolation_level=None)
     foreign.execute("BEGIN IMMEDIATE")
-    with pytest.raises(JournalUnavailable, match="another process holds"):
+    with pytest.raises(JournalUnavailable, match="process holds the file"):
         await journal.append([some_append(1)])
     assert await sequences(journal) == [1]
     with pytest.raises(JournalUnavailable):
@@ -277,7 +277,7 @@ async def test_waiting_for_a_turn_is_bounded(journal: SqliteJournal, file: Path)
     journal = await opened(file, busy_timeout_s=0.05)
     with open(f"{file}-lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="no lock within"):
+        with pytest.raises(JournalUnavailable, match="holds the lock file"):
             await journal.append([some_append(0)])
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()
@@ -292,7 +292,7 @@ async def test_a_reader_of_another_process_does_not_keep_it_from_opening(journal
     assert await sequences(other) == [1]
     await other.close()
     await journal.append([some_append(1)])
-    with pytest.raises(JournalUnavailable, match="leftovers of a crash"):
+    with pytest.raises(JournalUnavailable, match="after a crash"):
         await opened(file, busy_timeout_s=0.05)
     foreign.close()
     await (await opened(file, busy_timeout_s=0.05)).close()
@@ -408,7 +408,7 @@ async def test_an_io_error_is_uncertain_and_nothing_counts_as_absent_until_a_com
         journal.find_key("pool/a", "k", since_us=0),
         journal.status(),
     ):
-        with pytest.raises(JournalUnavailable, match="nothing can be said yet"):
+        with pytest.raises(JournalUnavailable, match="a commit has failed"):
             await read
     db.breaks = lambda statement: None
     assert await sequences(journal) == [1]

@@ -107,7 +107,7 @@ def test_contents_that_are_not_of_their_lengths_are_corruption() -> None:
     right = ('[[0,0,"pool/a","r",0,5,0]]', "[[0,5]]", "3s", b"abc")
     assert page_of(found, right).items[0].calls == ((5, b"abc"),)
     for content in (b"ab", b"abcd", None):
-        with pytest.raises(JournalCorrupt, match="other lengths"):
+        with pytest.raises(JournalCorrupt, match="recorded lengths"):
             page_of(found, (*right[:3], content))
-        with pytest.raises(JournalCorrupt, match="other lengths"):
+        with pytest.raises(JournalCorrupt, match="recorded lengths"):
             starts_of(["pool/a"], [("[[0,0,0,1]]", '[[0,1,5,"Added",1]]', "3s", content)])

@@ -44,11 +44,11 @@ def test_sqlite(url: str, file: Path) -> None:
     ],
 )
 def test_other_urls_say_what_there_is(url: str) -> None:
-    with pytest.raises(ConfigurationError, match=r"sqlite:///relative\.db|write memory://"):
+    with pytest.raises(ConfigurationError, match=r"sqlite:///relative\.db|just memory://"):
         journal_from_url(url)
 
 
 @pytest.mark.parametrize("url", ["nats://host"])
 def test_journals_to_come(url: str) -> None:
-    with pytest.raises(ConfigurationError, match="yet"):
+    with pytest.raises(ConfigurationError, match="no journal for"):
         journal_from_url(url)

@@ -366,7 +366,7 @@ async def test_what_an_applies_method_returns_is_an_error_where_its_source_is_no
             self.emit(Opened("me"))
 
     system = await nodes.start()
-    with pytest.raises(HandlerFailed, match="returned something"):
+    with pytest.raises(HandlerFailed, match="return None"):
         await system.get(Copy, "c").go()
 
 

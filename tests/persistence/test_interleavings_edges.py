@@ -129,7 +129,7 @@ async def test_what_a_handler_left_behind_decides_nothing_for_another_command(no
     await eventually(lambda: journal.held)
     Leaky.begin.set()
     for left in Leaky.left:
-        with pytest.raises(RuntimeError, match="not for tasks or threads that they leave behind"):
+        with pytest.raises(RuntimeError, match="task or thread"):
             await left
     Leaky.left.clear()
     journal.let_go()
@@ -143,7 +143,7 @@ async def test_a_thread_that_a_handler_left_behind_emits_nothing_into_another_co
     leaky = system.get(Leaky, "t")
     await leaky.leak_to_a_thread()
     assert await leaky.add_beside_the_thread() == ["first", "second"]
-    assert ["not for tasks or threads that they leave behind" in error for error in Threads.errors] == [True]
+    assert ["task or thread" in error for error in Threads.errors] == [True]
     assert len(await journal.inner.read_stream("interleavings.leaky/t", after=0, limit=9)) == 2
 
 
@@ -234,7 +234,7 @@ async def test_a_repetition_whose_stored_reply_fits_no_longer_has_an_unknown_out
         again = start(new.put.options(idempotency_key="k")(5))
     else:
         again = sent(system, new.put(5), command_id="c", attempt=2)
-    with pytest.raises(OutcomeUnknown, match="does not fit the type declared now"):
+    with pytest.raises(OutcomeUnknown, match="return type"):
         await again
     assert await new.balance() == 5
     assert await new.put(1) == "6"

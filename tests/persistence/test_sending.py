@@ -178,7 +178,7 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
     failed = await outcome(getattr(system.get(Sender, "s"), how)())
     assert isinstance(failed, HandlerFailed)
     if how == "do" or does is not unused:
-        assert "was made and not used" in str(failed.__cause__)
+        assert "never sent" in str(failed.__cause__)
     assert await system.get(Sender, "s").steps() == []
     assert await system.get(Account, "a").balance() == 0
 
@@ -191,7 +191,7 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
         (lambda self: refuse_if(self.step()), "not its reply"),
         (lambda self: self.emit(Step), "emits <class"),
         (lambda self: self.get(Account, "a").put(1, idempotency_key="k"), "put.options(idempotency_key=...)"),
-        (lambda self: self.send(self.get(Account, "a").put.options(idempotency_key="k")(1)), "takes no key"),
+        (lambda self: self.send(self.get(Account, "a").put.options(idempotency_key="k")(1)), "idempotency key"),
         (lambda self: self.send(self.get(Account, "a").put.options(deadline_s=1)(1)), "no deadline"),
         (lambda self: self.send(self.get(Account, "a").put), "call of a command"),
         (lambda self: self.send(None), "call of a command"),
@@ -203,7 +203,7 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
         (lambda self: self.remind("x" * 257, self.step(), after=timedelta(1)), "1 to 256"),
         (lambda self: self.remind("x", self.step()), "either after="),
         (lambda self: self.remind("x", self.step(), after=timedelta(1), at=datetime.now(UTC)), "either after="),
-        (lambda self: self.remind("x", self.step(), at=datetime(2030, 1, 1)), "has no zone"),  # noqa: DTZ001
+        (lambda self: self.remind("x", self.step(), at=datetime(2030, 1, 1)), "time zone"),  # noqa: DTZ001
     ],
 )
 async def test_what_cannot_be_sent_fails_the_command_with_the_reason(
@@ -230,7 +230,7 @@ async def test_only_commands_decide(nodes: Nodes, does: Callable[[Any], None]) -
     Sender.does = does
     failed = await outcome(system.get(Sender, "s").look())
     assert isinstance(failed, HandlerFailed)
-    assert "is no command" in str(failed.__cause__)
+    assert "is not a command" in str(failed.__cause__)
     await asyncio.sleep(30)
     assert await system.get(Sender, "s").steps() == []
     assert await system.get(Account, "a").balance() == 0

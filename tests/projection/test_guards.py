@@ -103,7 +103,9 @@ async def test_names_have_owners_and_fit_at_any_length(system, url):
 
 async def test_a_changed_type_is_refused_and_an_added_index_is_created(system, url):
     await run(system, url, table())
-    with pytest.raises(ConfigurationError, match=r"n is (BIGINT|bigint) and is now declared as TEXT.*raise the"):
+    with pytest.raises(
+        ConfigurationError, match=r"n is (BIGINT|bigint) and is now declared as TEXT.*version of its class"
+    ):
         await run(system, url, table(n=(str, "")))
     async with Projections(system, url, [table(indexes=["n"])]) as tables, tables.engine.connect() as db:
         [index] = await db.run_sync(lambda db: sa.inspect(db).get_indexes("items_1"))

@@ -10,8 +10,9 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-PROJECT = Path(__file__).parent.parent.parent
-PAGE = (PROJECT / "docs" / "how-to" / "sql-tables.md").read_text()
+from tests.docs.pages import text_of
+
+PAGE = text_of("how-to/sql-tables.md") + text_of("how-to/operate-projections.md")
 
 
 def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) -> None:

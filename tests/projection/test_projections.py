@@ -118,7 +118,7 @@ async def test_rows_follow_from_the_events_of_several_entities(tmp_path: Path, u
                 await reports.reached(sales, id, entity=entity, deadline_s=30)
             with pytest.raises(TimeoutError):
                 await reports.reached(sales, "wrong", entity=Bill, deadline_s=0.2)
-            with pytest.raises(ConfigurationError, match="say whose"):
+            with pytest.raises(ConfigurationError, match="entity="):
                 await reports.reached(sales, "o-1")
 
             async def is_complete() -> bool:
@@ -234,7 +234,7 @@ async def test_projections_may_run_apart_from_the_nodes(tmp_path: Path, url: str
 
 
 def test_wrong_projections_are_refused() -> None:
-    with pytest.raises(DeclarationError, match="has to be async def paid"):
+    with pytest.raises(DeclarationError, match="async def paid"):
 
         class Plain(Projection):
             @on(Paid)

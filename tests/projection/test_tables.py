@@ -273,7 +273,7 @@ def test_wrong_tables_are_refused() -> None:
             @on(Reserved)
             def two(self, event: Reserved) -> None: ...
 
-    with pytest.raises(ConfigurationError, match="no database for tables"):
+    with pytest.raises(ConfigurationError, match="not a database URL"):
         Projections(ActorSystem("memory://"), "mysql://x", [Occupancy])
 
 
@@ -292,7 +292,7 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
         await until(lambda: _listed(told))
         assert "thirteen is no number" in (await told("dead-letters", "show", "1")).output
         assert (
-            "10 entities compared, 0 rows differ; 1 left out"
+            "10 entities compared, 0 rows differ; 1 skipped"
             in (await told("projection", "verify", "tests.projection.test_tables:Occupancy")).output
         )
         async with reports.engine.begin() as db:
@@ -311,7 +311,7 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
 
         await until(is_right)
         assert "1 marked to be dropped" in (await told("dead-letters", "drop", "--all")).output
-        assert "paused" in (await told("projection", "pause", "occupancy")).output
+        assert "occupancy 1 will pause" in (await told("projection", "pause", "occupancy")).output
         assert re.search(r"occupancy\W+1\W+paused", (await told("projection", "list")).output)
         assert "no projection nothing" in (await told("projection", "resume", "nothing")).output
 

@@ -149,7 +149,7 @@ async def test_one_entity_holds_up_nobody_else_whatever_is_wrong_with_it(tmp_pat
         assert [tuple(row) for row in found] == [("good", Decimal("10.5"))]
         assert await ask(boxes, "SELECT id FROM odd_box WHERE color = 'red' AND none IS NULL") == [("good",)]
         await boxes.caught_up(Odd)
-        with pytest.raises(TimeoutError, match="event 1 was put aside"):
+        with pytest.raises(TimeoutError, match="event 1 is a dead letter"):
             await boxes.reached(Odd, "tags", deadline_s=2.0)
 
 
@@ -503,7 +503,7 @@ async def test_times_are_in_utc_whether_a_row_was_stored_in_between_or_not(tmp_p
                 row = {"id": "nobody", "at": datetime.now(UTC), "hour": 1}
                 await db.execute(sa.insert(boxes.table(Hours)), row)
             _, _, wrong = await verify_table(system.store, boxes.engine, Hours, lambda *_: None)
-            assert wrong == ["trouble.box/nobody: the table has it, and the journal does not"]
+            assert wrong == ["trouble.box/nobody: the table has this row, but the journal has no such entity"]
 
 
 async def test_other_columns_without_another_version_are_refused_at_the_start(tmp_path: Path, url: str) -> None:
@@ -523,7 +523,7 @@ async def test_other_columns_without_another_version_are_refused_at_the_start(tm
     async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system:
         async with Projections(system, url, [Before]):
             pass
-        with pytest.raises(ConfigurationError, match="raise the version"):
+        with pytest.raises(ConfigurationError, match="version of its class"):
             async with Projections(system, url, [After]):
                 pass
 
@@ -538,7 +538,7 @@ def test_declarations_that_cannot_work_are_refused() -> None:
             @on(Put)
             def put(self, event: Put) -> None: ...
 
-    with pytest.raises(DeclarationError, match="is for"):
+    with pytest.raises(DeclarationError, match="is marked for"):
 
         class Wrong(Table):
             id: str = key()
@@ -546,7 +546,7 @@ def test_declarations_that_cannot_work_are_refused() -> None:
             @on(Put)
             def put(self, event: Other) -> None: ...
 
-    with pytest.raises(DeclarationError, match="gets the cause as its second"):
+    with pytest.raises(DeclarationError, match="Cause as its second"):
 
         class Turned(Projection):
             @on(Put)

@@ -209,9 +209,9 @@ async def test_a_batch_of_no_changes_is_refused_since_it_would_never_come() -> N
     changes = View(values).changes()
     values.publish("a", 1, Slot("eu", 1))
     for most in (0, -1):
-        with pytest.raises(ValueError, match=f"1 or more: it cannot be {most}"):
+        with pytest.raises(ValueError, match=f"1 or more, not {most}"):
             await changes.batch(most)
-        with pytest.raises(ValueError, match=f"1 or more: it cannot be {most}"):
+        with pytest.raises(ValueError, match=f"1 or more, not {most}"):
             changes.ready(most)
     assert [change.id for change in await changes.batch(1)] == ["a"]
 

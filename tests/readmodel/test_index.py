@@ -225,9 +225,7 @@ def test_a_question_with_a_time_without_a_zone_is_refused_since_it_may_be_meant_
     questions = [time, before(time), at_most(time), after(time), at_least(time), between(NOON, time)]
     for view, question in [(by_value, time), *((filled(3), question) for question in questions)]:
         for ask in (view.find, view.changes):
-            with pytest.raises(
-                TypeError, match=r"starts_at is a time with a zone, and datetime\..* has none: say which"
-            ):
+            with pytest.raises(TypeError, match=r"starts_at .* with a time zone, and datetime\..* has none"):
                 ask(starts_at=question)
 
 
@@ -240,7 +238,7 @@ def test_where_times_are_declared_to_have_no_zone_questions_have_none_either(ind
     values: LwwMap[Local] = LwwMap(indexed=declared_indexes("it", Local, [index("opens_at")]))
     values.publish("k", 1, Local(NAIVE))
     assert list(values.find({"opens_at": NAIVE}).entries) == ["k"]
-    with pytest.raises(TypeError, match=r"opens_at is declared as a time without a zone, and datetime\..* has one"):
+    with pytest.raises(TypeError, match=r"opens_at .* without a time zone, and datetime\..* has one"):
         values.find({"opens_at": NOON})
 
 
@@ -262,13 +260,13 @@ def test_a_value_that_is_not_of_its_declared_type_is_found_without_conditions_on
     ("conditions", "error", "says"),
     [
         ({"colour": "red"}, DeclarationError, "no index on 'colour', only on region, price, starts_at, ends_at"),
-        ({"region": before("eu")}, TypeError, r"region has no order: declare by_range\('region'\)"),
+        ({"region": before("eu")}, TypeError, r"by_range\('region'\)"),
         ({"region": 5}, TypeError, "region is str, not 5"),
         ({"price": "5"}, TypeError, "price is Decimal or float or int, not '5'"),
         ({"price": at_most(float("nan"))}, TypeError, "not nan"),
         ({"starts_at": before("noon")}, TypeError, "starts_at is datetime, not 'noon'"),
-        ({"limit": -1}, ValueError, "limit is how many to find at most, 0 or more, or None for all: it cannot be -1"),
-        ({"ids": "k00001"}, TypeError, r"ids are several, .* give ids=\['k00001'\]"),
+        ({"limit": -1}, ValueError, "limit .* not -1"),
+        ({"ids": "k00001"}, TypeError, r"ids=\['k00001'\]"),
     ],
 )
 def test_a_question_that_cannot_be_answered_says_why(

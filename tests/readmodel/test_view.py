@@ -109,7 +109,7 @@ async def test_waiting_for_a_version(nodes: Nodes) -> None:
     await account.put(1)
     await waiting
     with pytest.raises(
-        TimeoutError, match=r"^the view account\.total shows version 3 of 'a', and did not show .* 4 within 0\.5 s"
+        TimeoutError, match=r"view account\.total shows version 3 of 'a', and did not show .* 4 within 0\.5 s"
     ):
         await view.wait_for("a", version=4, deadline_s=0.5)
     with pytest.raises(TimeoutError, match="knows of no event of 'b', and did not show version 1 within 2 s"):
@@ -118,7 +118,7 @@ async def test_waiting_for_a_version(nodes: Nodes) -> None:
 
 async def test_whoever_waits_in_vain_is_told_which_view_it_was() -> None:
     view: View[int] = View(LwwMap(), "account.total")
-    with pytest.raises(TimeoutError, match=r"^the view account\.total knows of no event of 'a'"):
+    with pytest.raises(TimeoutError, match=r"view account\.total knows of no event of 'a'"):
         await view.wait_for("a", version=1, deadline_s=0)
 
 

@@ -103,7 +103,7 @@ def test_who_does_not_belong_is_refused_and_told_why(changes: dict[str, object],
     connect(a, b)
     assert a.state is b.state is AssociationState.ENDED
     assert a.reason == reason
-    assert a.why.startswith("it refuses: ")
+    assert a.why.startswith("the peer refuses")
     assert b.why.startswith("refused: ")
 
 
@@ -354,8 +354,8 @@ def test_heartbeats_are_said_when_nothing_else_is_and_silence_ends_it() -> None:
         b.seal_batch(now_s, [])
         b.tick(now_s + SETTINGS.heartbeat_s / 2)
         assert take(b) == []
-    assert ended_at(a, SETTINGS.idle_timeout_s) == "nothing was heard of it for 3 s"
-    assert ended_at(b, 2 * SETTINGS.heartbeat_s + SETTINGS.idle_timeout_s) == "nothing was heard of it for 3 s"
+    assert ended_at(a, SETTINGS.idle_timeout_s) == "nothing was received for 3 s"
+    assert ended_at(b, 2 * SETTINGS.heartbeat_s + SETTINGS.idle_timeout_s) == "nothing was received for 3 s"
 
 
 def ended_at(association: Association, now_s: float) -> str:
@@ -384,7 +384,7 @@ def test_a_farewell_is_told_from_a_break() -> None:
     a.bid_farewell()
     (farewell,) = take(a)
     b.receive(0.0, farewell)
-    assert b.why == "it has stopped in an orderly way"
+    assert b.why == "the peer has shut down"
 
 
 def test_overlong_names_and_wrong_nonces_are_refused() -> None:

@@ -133,7 +133,7 @@ async def test_stopping_sends_what_is_queued_and_says_farewell(loop: SimulatedLo
     loop.start_in(a.process, a.remoting.stop(), name="stop")
     await asyncio.sleep(0.1)
     assert b.numbers() == [1, 2]
-    assert b.told[1:] == [Disconnected(a.node, a.address, "it has stopped in an orderly way")]
+    assert b.told[1:] == [Disconnected(a.node, a.address, "the peer has shut down")]
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -61,7 +61,7 @@ async def test_a_peer_that_stands_still_is_disconnected_and_goes_on_as_itself() 
         await until(lambda: a.heard)
         process.send_signal(signal.SIGSTOP)
         await until(lambda: len(a.told) == 2)
-        assert "nothing was heard" in str(a.told[1])
+        assert "nothing was received" in str(a.told[1])
         process.send_signal(signal.SIGCONT)
         await until(lambda: a.remoting.send(address, Note(2)) and len(a.heard) >= 2)
         connected = [event for event in a.told if isinstance(event, Connected)]

@@ -144,7 +144,7 @@ async def test_a_half_open_connection_is_noticed_by_both_and_made_again() -> Non
         await until(lambda: b.heard)
         proxy.passing.clear()
         await until(lambda: len(a.told) == 2 and len(b.told) == 2)
-        assert "nothing was heard" in str(a.told[1])
+        assert "nothing was received" in str(a.told[1])
         proxy.passing.set()
         await until(lambda: a.say(b, 2))
         await until(lambda: b.numbers()[-1] == 2)
@@ -203,7 +203,7 @@ async def test_a_peer_that_takes_nothing_costs_no_more_than_its_outbox_and_is_di
                 # It is heard of all the time; it only never reads.
                 await socket.send_bytes(sealer.seal(FrameKind.HEARTBEAT))
                 await asyncio.sleep(0.02)
-        assert "it has taken nothing for 0.5 s" in str(victim.told[1])
+        assert "no data for 0.5 s" in str(victim.told[1])
         assert victim.remoting.queued_messages == 0
 
 

@@ -73,7 +73,7 @@ async def test_diff_exports_the_lost_events_and_rejections(urls):
 @pytest.mark.parametrize("command", ["lag", "diff"])
 async def test_an_unrelated_or_missing_journal_is_refused(command, urls, tmp_path):
     other = f"sqlite:///{tmp_path}/other.db"
-    assert "there is no journal" in (await cli("journal", command, urls[0], other)).output
+    assert "no journal" in (await cli("journal", command, urls[0], other)).output
     await deposit(other, ann=1)
     result = await cli("journal", command, urls[0], other)
     assert (result.exit_code, result.stdout) == (1, "")

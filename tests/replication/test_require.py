@@ -172,7 +172,7 @@ async def test_a_client_that_knows_nothing_of_the_requirement_still_waits(pair, 
 @pytest.mark.slow
 async def test_it_is_not_set_where_it_would_stop_all_commands(pair, url):
     await pair.name_standbys("")
-    assert "no synchronous standby is connected" in await fails("require", "--standby", url)
+    assert "No synchronous standby is connected" in await fails("require", "--standby", url)
     assert "standby" not in await succeeds("check", url)
 
 

@@ -126,7 +126,7 @@ async def test_a_call_for_a_shard_that_is_not_its_entitys_is_refused_whether_it_
     assert len(wire.region.entered) == 2
     replies = wire.replies()
     assert [reply.failure is not None and reply.failure.kind for reply in replies] == ["unavailable"] * 2
-    assert all("the number of shards differs" in str(reply.failure) for reply in replies)
+    assert all("number of shards" in str(reply.failure) for reply in replies)
 
 
 async def test_a_call_is_answered_whatever_reading_its_arguments_raises(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,4 +160,4 @@ async def test_a_reply_that_is_too_large_to_travel_is_an_unknown_outcome_and_say
     assert isinstance(reply, RemoteReply)
     assert reply.failure is not None
     assert isinstance(reply.failure.error(), OutcomeUnknown)
-    assert "its reply cannot travel" in reply.failure.why
+    assert "reply cannot be sent" in reply.failure.why

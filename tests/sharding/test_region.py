@@ -100,7 +100,7 @@ async def test_a_constructor_that_fails_is_named_to_the_caller_and_tried_again_b
         Fragile.fails = False
     for result in results:
         assert type(result) is Unavailable
-        assert "it cannot be made: ValueError('the configuration is not loaded yet')" in str(result)
+        assert "constructor raised ValueError('the configuration is not loaded yet')" in str(result)
         assert isinstance(result.__cause__, ValueError)
     assert await system.get(Fragile, "a").put(1) == 1
     await turns()
@@ -271,7 +271,7 @@ async def test_a_call_that_waits_for_a_shard_of_its_own_node_does_not_hold_up_th
     call = system.get(Account, "a").put.begin(1)
     begun_s = asyncio.get_running_loop().time()
     await system.stop()
-    assert "it is stopping" in str(call.exception())
+    assert "is stopping" in str(call.exception())
     assert asyncio.get_running_loop().time() - begun_s < 1
 
 

@@ -190,7 +190,7 @@ _TRANSFERS = Load(operations=1, hazards=0, errands=0, readers=0, transfers=30, r
 SWITCHES: tuple[Switch, ...] = (
     Switch(
         "epoch fence",
-        "appends under an old epoch are stored",
+        "the journal accepts writes under an old epoch",
         _OWNERS,
         2,
         _ANSWERS,
@@ -198,7 +198,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "epoch fence where no shard is stolen",
-        "appends under an old epoch are stored",
+        "the same, when shards move only because a node was paused or cut off",
         _MEMBERS,
         3,
         _ANSWERS,
@@ -208,7 +208,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "expected sequence",
-        "appends are stored whatever the stream's sequence is",
+        "the journal accepts writes with a wrong sequence number",
         (*_OWNERS, "write_errors", "lost_store_answers"),
         2,
         _ANSWERS,
@@ -216,7 +216,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "sync",
-        "the store acknowledges what a crash may take away",
+        "the journal acknowledges writes that a crash can lose",
         ("store_crash", "machine_crash", "crash_in_snapshot"),
         1,
         _ANSWERS,
@@ -224,7 +224,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "output gate",
-        "answers leave before their events are stored",
+        "replies leave before their events are stored",
         ("crash", "store_crash", "write_errors", "lost_store_answers", "refused_payloads", "slow_disk"),
         1,
         _ANSWERS,
@@ -232,7 +232,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "deduplication",
-        "keys and command ids are never found again",
+        "idempotency keys and command ids are never found again",
         ("lost_messages", "repeated_requests", "lost_store_answers", "crash", "partition"),
         1,
         _ANSWERS,
@@ -240,7 +240,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "settlement of messages",
-        "messages and reminders are handled whether they are still owed or not",
+        "messages and reminders are handled even if they have left the outbox",
         ("crash", "store_crash", "lost_store_answers", "late_appends", "pause", "slow_disk"),
         1,
         frozenset({"P14"}),
@@ -249,7 +249,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "lease of answers from memory",
-        "queries and refusals leave without a valid lease",
+        "queries and rejections are answered without a valid lease",
         ("store_unreachable", "pause", "suspend"),
         2,
         _ANSWERS,
@@ -261,7 +261,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "raising the epoch in doubt",
-        "an append that got no answer is believed lost while it may still arrive",
+        "an unanswered write is assumed lost while it can still arrive",
         ("late_appends",),
         1,
         _ANSWERS,
@@ -274,7 +274,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "hand-off order",
-        "a shard is given up before its calls have ended, and these go to its next owner in another order",
+        "a shard is released before its calls have ended, so they reach the next owner out of order",
         ("leave", "slow_disk"),
         3,
         frozenset({"P4"}),
@@ -284,7 +284,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "clock of workflows",
-        "steps begin although what has brought the time that the code has looked at may be lost",
+        "a step begins before the time that the workflow function has read is stored",
         _DEATHS,
         1,
         frozenset({"P15"}),
@@ -295,7 +295,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "order of outcomes",
-        "steps begin although what was told before them may come in another order",
+        "a step begins before the order of earlier outcomes is stored",
         _DEATHS,
         1,
         frozenset({"P15"}),
@@ -306,7 +306,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "undo first",
-        "an undo is noted once its step has succeeded",
+        "a compensation is registered only after its step has succeeded",
         ("crash", "slow_disk"),
         1,
         frozenset({"P15"}),
@@ -315,7 +315,7 @@ SWITCHES: tuple[Switch, ...] = (
     ),
     Switch(
         "epoch of drivers",
-        "steps are taken from a node that has lost their workflow",
+        "entities accept steps from a node that has lost the run",
         ("leave", "slow_network"),
         3,
         frozenset({"P15"}),

@@ -45,14 +45,10 @@ def test_every_kind_of_fault_can_be_injected() -> None:
     assert INJECTIONS.keys() == CATALOGUE.keys()
 
 
-def test_the_guarantees_say_which_kind_is_which_fault() -> None:
-    text = (PROJECT / "docs" / "explanation" / "guarantees.md").read_text()
-    table = text[text.index("| fault | kinds of fault in the simulation |") :].partition("\n\n")[0]
-    told: dict[str, set[int]] = {kind: set() for kind in CATALOGUE}
-    for number, kinds in re.findall(r"^\| (\d+) [^|]*\| ([^|]*) \|$", table, re.MULTILINE):
-        for kind in set(re.findall(r"`(\w+)`", kinds)) & CATALOGUE.keys():
-            told[kind].add(int(number))
-    assert told == {kind: set(known.numbers) for kind, known in CATALOGUE.items()}
+def test_the_docs_describe_every_kind_of_fault() -> None:
+    text = (PROJECT / "docs" / "explanation" / "verification.md").read_text()
+    table = text[text.index("| kind of fault |") :].partition("\n\n")[0]
+    assert sorted(re.findall(r"^\| `(\w+)` \| \S", table, re.MULTILINE)) == sorted(CATALOGUE)
 
 
 @pytest.mark.parametrize("intensity", [0.3, 1.0])

@@ -173,7 +173,7 @@ def test_what_is_said_of_other_messages() -> None:
 
 
 def test_a_call_that_is_made_and_not_used_is_a_failure() -> None:
-    given(Ticket).when(lambda ticket: ticket.forget_to_send()).fails(RuntimeError, "was made and not used")
+    given(Ticket).when(lambda ticket: ticket.forget_to_send()).fails(RuntimeError, "never sent")
 
 
 def test_a_handler_makes_what_it_sends() -> None:
@@ -243,7 +243,7 @@ def test_a_state_of_which_no_snapshot_is_kept_is_a_warning_that_names_the_field(
 
 def test_what_production_would_refuse_is_refused() -> None:
     given(Wrong).when(lambda wrong: wrong.wrong_reply()).fails(TypeError, "its reply")
-    given(Wrong).when(lambda wrong: wrong.emitting()).fails(RuntimeError, "is no command")
+    given(Wrong).when(lambda wrong: wrong.emitting()).fails(RuntimeError, "is not a command")
     given(Wrong).when(lambda wrong: wrong.undeclared()).fails(DeclarationError, "which it does not declare")
     given(Pool, PoolCreated(3)).when(lambda pool: pool.reserve(1, "a" * 3)).emits(Reserved)
 

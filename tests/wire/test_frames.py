@@ -84,12 +84,12 @@ def test_oversized_frames_are_refused_before_they_are_looked_at() -> None:
     assert len(Opener(1, b"", SETTINGS).open(frame)[1]) == limit - HEADER_BYTES
     with pytest.raises(FrameError, match="exceeds the limit"):
         Opener(1, b"", SETTINGS).open(frame + b"x")
-    with pytest.raises(FrameError, match="larger than a handshake needs"):
+    with pytest.raises(FrameError, match="too large for a handshake"):
         open_handshake(handshake_frame(FrameKind.HELLO, bytes(HANDSHAKE_BODY_MAX_BYTES + 1)))
 
 
 def test_frames_of_a_session_and_of_a_handshake_are_not_taken_for_each_other() -> None:
-    with pytest.raises(FrameError, match="before the handshake was over"):
+    with pytest.raises(FrameError, match="before the handshake"):
         open_handshake(Sealer(1, b"").seal(FrameKind.BATCH))
     for key in (b"", KEY):
         with pytest.raises(FrameError):

@@ -18,7 +18,7 @@ from actorkit.journal.dsn import postgres_body
 __all__ = ["Address", "Host", "check_schema_name", "parse_address"]
 
 _NAME_MAX_BYTES: Final = 63
-_ENCODE: Final = "percent-encode special characters in the password, such as / as %2F and @ as %40"
+_ENCODE: Final = "Percent-encode special characters in the password, such as / as %2F and @ as %40."
 _PAIR: Final = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?!')(?:[^\s\\]|\\.)*))\s*", re.DOTALL)
 _HOST: Final = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]*))(?::(\d*))?")
 
@@ -114,7 +114,7 @@ def check_schema_name(name: str) -> str:
     size = len(name.encode(errors="replace"))
     if not 0 < size <= _NAME_MAX_BYTES or "\0" in name or name.startswith("pg_") or name == "$user":
         raise ConfigurationError(
-            f"{name!r} cannot be the name of a schema: use 1 to {_NAME_MAX_BYTES} bytes that do not begin with pg_"
+            f"{name!r} cannot be the name of a schema. Use 1 to {_NAME_MAX_BYTES} bytes that do not begin with pg_."
         )
     return name
 
@@ -123,7 +123,7 @@ def parse_address(url: str, environment: Mapping[str, str] = os.environ) -> Addr
     """Raises ``ConfigurationError`` for a malformed URL, or a parameter that cannot be honoured."""
     found = postgres_body(url)
     if found is None:
-        raise ConfigurationError("this is no PostgreSQL URL: write postgresql://user@host/database")
+        raise ConfigurationError("This is not a PostgreSQL URL. Use the form postgresql://user@host/database.")
     is_url, body = found
     given = {_ALIASES.get(name, name): value for name, value in (_of_url(body) if is_url else _of_pairs(body)).items()}
     schema = given.pop("schema", None)
@@ -136,7 +136,7 @@ def parse_address(url: str, environment: Mapping[str, str] = os.environ) -> Addr
     if "sslmode" in given:
         given["sslmode"] = _SSL_MODES.get(given["sslmode"], given["sslmode"])
     if given.get("sslrootcert") == "system" and given.setdefault("sslmode", "verify-full") != "verify-full":
-        raise ConfigurationError("sslrootcert=system in the PostgreSQL URL needs sslmode=verify-full")
+        raise ConfigurationError("sslrootcert=system in the PostgreSQL URL needs sslmode=verify-full.")
     read_only, binding = _flag(given, "read_only"), given.get("channel_binding") == "require"
     if read_only:
         given.pop("target_session_attrs", None)
@@ -168,7 +168,8 @@ def _of_pairs(text: str) -> dict[str, str]:
         pair = _PAIR.match(text, position)
         if pair is None:
             raise ConfigurationError(
-                "the PostgreSQL connection string is not a list of key=value: put values with spaces in single quotes"
+                "The PostgreSQL connection string is not a list of key=value pairs. Put values with spaces in single "
+                "quotes."
             )
         pairs[pair[1]] = re.sub(r"\\(.)", r"\1", pair[2] or pair[3] or "", flags=re.DOTALL)
         position = pair.end()
@@ -181,7 +182,7 @@ def _of_url(body: str) -> dict[str, str]:
     location, _, query = rest.partition("?")
     places, _, database = location.partition("/")
     if "@" in database and ((not credentials and ":" in places) or "/" in database.partition("@")[2]):
-        raise ConfigurationError(f"the PostgreSQL URL has an @ after a /: {_ENCODE}")
+        raise ConfigurationError(f"The PostgreSQL URL has an @ after a /. {_ENCODE}")
     user, _, password = credentials.partition(":")
     given = {"user": unquote(user), "password": unquote(password), "dbname": unquote(database)}
     hosts = [_split_host(place) for place in places.split(",")]
@@ -190,7 +191,7 @@ def _of_url(body: str) -> dict[str, str]:
         name, equals, value = item.partition("=")
         name = unquote(name)
         if not equals or not re.fullmatch(r"[\w.]+", name):
-            raise ConfigurationError(f"a parameter of the PostgreSQL URL is not name=value: {_ENCODE}")
+            raise ConfigurationError(f"A parameter of the PostgreSQL URL is not name=value. {_ENCODE}")
         value = unquote_plus(value) if name in ("options", "application_name") else unquote(value)
         if name == "host":
             # SQLAlchemy writes several hosts as host=a:5432&host=b:5432.
@@ -218,7 +219,7 @@ def _split_credentials(body: str) -> tuple[str, str]:
 def _split_host(place: str) -> tuple[str, str]:
     host = _HOST.fullmatch(place)
     if host is None:
-        raise ConfigurationError(f"a port in the PostgreSQL URL is not a number: correct it, or {_ENCODE}")
+        raise ConfigurationError(f"A port in the PostgreSQL URL is not a number. {_ENCODE}")
     return unquote(host[1] or host[2]), host[3] or ""
 
 
@@ -226,12 +227,12 @@ def _hosts(given: dict[str, str]) -> tuple[Host, ...]:
     names = given.pop("host", "")
     if addresses := given.pop("hostaddr", ""):
         if given.get("sslmode") == "verify-full" and names not in ("", addresses):
-            raise ConfigurationError("hostaddr in the PostgreSQL URL is not supported with verify-full: remove it")
+            raise ConfigurationError("hostaddr in the PostgreSQL URL is not supported with verify-full. Remove it.")
         names = addresses
     hosts = names.split(",")
     ports = [_number(port, "port") if port else None for port in given.pop("port", "").split(",")]
     if len(ports) not in (1, len(hosts)) or any(port is not None and not 0 < port < 65536 for port in ports):
-        raise ConfigurationError("the PostgreSQL URL needs one port from 1 to 65535, or one for each host")
+        raise ConfigurationError("The PostgreSQL URL needs one port from 1 to 65535, or one for each host.")
     pairs = zip(hosts, ports * len(hosts), strict=False)
     return tuple(dict.fromkeys(Host(name or None, port) for name, port in pairs))
 
@@ -242,14 +243,14 @@ def _check_values(given: dict[str, str]) -> None:
         given.pop(name, None)
     for name, supported in _ONLY.items():
         if name in given and given.pop(name) not in supported:
-            remedy = f"use {' or '.join(supported)}, or remove it" if supported else "remove it"
-            raise ConfigurationError(f"the parameter {name} of the PostgreSQL URL cannot be honoured: {remedy}")
+            remedy = f"Use {' or '.join(supported)}, or remove it." if supported else "Remove it."
+            raise ConfigurationError(f"The parameter {name} of the PostgreSQL URL is not supported as given. {remedy}")
 
 
 def _flag(given: dict[str, str], name: str) -> bool:
     value = given.pop(name, "false").lower()
     if value not in ("true", "1", "on", "yes", "false", "0", "off", "no"):
-        raise ConfigurationError(f"the parameter {name} of the PostgreSQL URL must be true or false")
+        raise ConfigurationError(f"The parameter {name} of the PostgreSQL URL must be true or false.")
     return value in ("true", "1", "on", "yes")
 
 
@@ -257,4 +258,4 @@ def _number(text: str, name: str) -> int:
     try:
         return int(text)
     except ValueError:
-        raise ConfigurationError(f"the parameter {name} of the PostgreSQL URL must be a whole number") from None
+        raise ConfigurationError(f"The parameter {name} of the PostgreSQL URL must be a whole number.") from None

@@ -80,7 +80,7 @@ class PostgresAppender:
                 results.append(await self._append_alone(append))
             except JournalUnavailable as error:
                 if any(isinstance(result, Appended) for result in results):
-                    raise AppendUncertain(f"{error} A part of the batch is stored") from error
+                    raise AppendUncertain(f"{error} A part of the batch is stored.") from error
                 raise
         return results
 
@@ -92,7 +92,10 @@ class PostgresAppender:
             return Refused(f"PostgreSQL cannot store it: {error}")
         except Contradiction as error:
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
-            return JournalCorrupt(f"{append.stream}: a record is there already that nobody was to write: {error}")
+            return JournalCorrupt(
+                f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
+                "journal verify`."
+            )
         return result
 
     async def _append(self, batch: Sequence[Append], *, strict: bool) -> list[AppendResult]:
@@ -123,7 +126,8 @@ class PostgresAppender:
             gone.update(which for what, which in remarks if what == "gone")
         place = self._connections.place
         raise JournalUnavailable(
-            f"{place}: somebody else appends under the same epochs all the time: nothing was stored"
+            f"Another process keeps appending to {place} under this node's epochs, so nothing was stored. Check for "
+            "duplicate nodes."
         )
 
     async def _look(self, batch: Sequence[Append]) -> bool:

@@ -82,9 +82,9 @@ class Connections:
             await self._servers.refresh(session)
             return result
         except MISTAKES as error:
-            raise ConfigurationError(f"{self.place} refuses the journal: {error}") from error
+            raise ConfigurationError(f"The journal cannot be opened, because {self.place} reports: {error}") from error
         except FAILURES as error:
-            raise JournalUnavailable(f"{self.place}: the journal cannot be opened: {described(error)}") from error
+            raise JournalUnavailable(f"The journal at {self.place} cannot be opened: {described(error)}") from error
         finally:
             timer.cancel()
             session.raw.terminate()
@@ -114,7 +114,7 @@ class Connections:
         try:
             return await self._shielded(statement, arguments, writes=False)
         except AppendUncertain as error:
-            raise JournalUnavailable(f"{self.place}: the read got no answer; retry") from error
+            raise JournalUnavailable(f"A read from {self.place} got no answer in time. Retry later.") from error
 
     async def write(self, statement: str, *arguments: object) -> list[Any]:
         """The rows of a statement that is a transaction of its own. See ``session`` for its placeholders.
@@ -123,7 +123,10 @@ class Connections:
         ``Unstorable`` or ``Contradiction`` where that is due to the arguments.
         """
         if self._servers.address.read_only:
-            raise JournalUnavailable(f"{self.place}: the journal was opened with read_only=true; nothing was stored")
+            raise JournalUnavailable(
+                f"The journal at {self.place} was opened with read_only=true, so nothing was stored. Use the primary's "
+                "URL to write."
+            )
         return await self._shielded(statement, arguments, writes=True)
 
     def _shielded(self, statement: str, arguments: tuple[object, ...], *, writes: bool) -> Awaitable[list[Any]]:
@@ -150,13 +153,19 @@ class Connections:
 
     async def _wait(self) -> None:
         if self._waiting >= self._settings.waiting_max:
-            raise JournalUnavailable(f"{self.place}: {self._waiting} statements are waiting already")
+            raise JournalUnavailable(
+                f"{self._waiting} statements are waiting for {self.place} already. Retry later, or raise "
+                "PostgresSettings.waiting_max."
+            )
         self._waiting += 1
         try:
             async with asyncio.timeout(self._settings.answer_timeout_s):
                 await self._free.acquire()
         except TimeoutError as error:
-            raise JournalUnavailable(f"{self.place}: no connection was free in time; retry") from error
+            raise JournalUnavailable(
+                f"No connection to {self.place} was free in time. Retry later, or raise "
+                "PostgresSettings.connections_max."
+            ) from error
         finally:
             self._waiting -= 1
 
@@ -184,14 +193,20 @@ class Connections:
             timer.cancel()
             (pool.give_back if usable else pool.drop)(session)
         if not usable:
-            raise AppendUncertain(f"{self.place}: no standby has it, or one took over: what was stored may be lost")
+            raise AppendUncertain(
+                f"The write to {self.place} may be lost, because no standby has confirmed it or a standby has taken "
+                "over."
+            )
         return rows
 
     async def _arrive(self, session: Session) -> None:
         try:
             await self._servers.arrive(session)
         except FAILURES as error:
-            text = f"{self.place}: the journal cannot record its server: {described(error)}: nothing was stored; retry"
+            text = (
+                f"The journal at {self.place} cannot record which server it is on ({described(error)}), so nothing was "
+                "stored. Retry later."
+            )
             raise (_Outdated if failed_check(error) else JournalUnavailable)(text) from error
 
     async def _listen(self, session: Session, channel: str, call: Callable[..., None]) -> None:
@@ -211,13 +226,15 @@ class Connections:
         if isinstance(error, asyncpg.IntegrityConstraintViolationError):
             return Contradiction(str(error))
         if (check := failed_check(error)) in NOT_DURABLE:
-            return JournalUnavailable(f"{self.place}: nothing was stored: {NOT_DURABLE[check]}")
+            return JournalUnavailable(f"Nothing was stored at {self.place}, because {NOT_DURABLE[check]}.")
         if check is not None:
-            return _Outdated(f"{self.place}: the server or the journal has been replaced: nothing was stored; retry")
+            return _Outdated(
+                f"The server or the journal at {self.place} has been replaced, so nothing was stored. Retry."
+            )
         if getattr(error, "severity_en", None) == "ERROR":
             kind = _Outdated if isinstance(error, _OUTDATED) else JournalUnavailable
-            return kind(f"{text}: nothing was stored; retry")
-        return AppendUncertain(f"{text}: whether the write is stored is unknown")
+            return kind(f"{text}. Nothing was stored, so it is safe to retry.")
+        return AppendUncertain(f"{text}. It is unknown whether the write is stored.")
 
 
 def _retrieve(task: asyncio.Future[Any]) -> None:

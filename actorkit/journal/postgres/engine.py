@@ -134,8 +134,8 @@ class _Loan(_Watched):
         if self._session.pooled and address.schema and not self._inner.is_in_transaction():
             # The statement would silently use the tables of the role's default schema.
             raise ConfigurationError(
-                f"{address.place}: behind a pooler, ?schema= applies only inside a transaction: do not use AUTOCOMMIT, "
-                "or connect to the server directly"
+                f"{address.place} is behind a pooler, where ?schema= applies only inside a transaction. Do not use "
+                "AUTOCOMMIT, or connect to the server directly."
             )
         return _Statement(self, await self.watch(self._inner.prepare(query, name="", **options)))
 

@@ -97,11 +97,11 @@ class Lineage:
         """The reason why this process must not use the server, if there is one."""
         current, recorded = self.current, self._recorded
         if self.is_replaced(seen):
-            return "only a server answers that a standby has replaced, or that the journal has moved away from"
+            return "the only server that answers has been replaced by a standby, or the journal has moved away from it"
         if current is not None and current.table and seen.secret != current.secret:
             if not seen.table:
                 return "the journal's tables are gone, or the role may no longer read them"
-            return "the database now holds another journal: restart the node to use it"
+            return "the database now holds another journal. Restart the node to use it"
         if (
             recorded is not None
             and seen.timeline
@@ -111,8 +111,8 @@ class Lineage:
             and seen.meta.get("epoch_floor") != recorded.meta.get("epoch_floor")
         ):
             return (
-                f"two servers were promoted to timeline {seen.timeline}, and this node has used the other one: "
-                "choose one, shut the other down, and restart the nodes"
+                f"two servers were promoted to timeline {seen.timeline}, and this node has used the other one. Choose "
+                "one, shut the other down, and restart the nodes"
             )
         return None
 

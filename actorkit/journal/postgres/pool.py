@@ -59,7 +59,7 @@ class Pool:
         An urgent caller is served first. After ``patience_s`` the pool may grow beyond its size.
         """
         if self.is_closed:
-            raise JournalUnavailable(f"{self.servers.place}: the journal is not open")
+            raise JournalUnavailable(f"The journal at {self.servers.place} is not open.")
         loop = asyncio.get_running_loop()
         # The oldest first, so that the others become idle.
         while self._idle:
@@ -80,7 +80,10 @@ class Pool:
             if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
                 self.give_back(waiter.result())
             if isinstance(error, TimeoutError):
-                raise JournalUnavailable(f"{self.servers.place}: no connection was free in time; retry") from error
+                raise JournalUnavailable(
+                    f"No connection to {self.servers.place} was free in time. Retry later, or raise "
+                    "PostgresSettings.connections_max."
+                ) from error
             raise
         finally:
             with suppress(ValueError):
@@ -120,7 +123,7 @@ class Pool:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._fail_waiters(JournalUnavailable(f"{self.servers.place}: the connections were closed"))
+        self._fail_waiters(JournalUnavailable(f"The connections to {self.servers.place} were closed."))
         self.drop_idle()
         tasks = [*self._opening, *self._surveying, *self._closing]
         for task in tasks:

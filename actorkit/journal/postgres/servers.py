@@ -126,7 +126,7 @@ class Servers:
             is_final = all(isinstance(error, ConfigurationError) for error in errors.values())
             reasons = "; ".join(f"{host}{str(errors[host]).removeprefix(self.place)}" for host in hosts)
             raise (ConfigurationError if is_final else JournalUnavailable)(
-                f"{self.place}: no host is usable: {reasons}"
+                f"No host of {self.place} is usable: {reasons}"
             )
 
     def _choose(self, sessions: list[Session]) -> Session:
@@ -141,8 +141,8 @@ class Servers:
             if self._contested:
                 self.on_change()
                 raise JournalUnavailable(
-                    f"{self.place}: {' and '.join(str(session.host) for session in newest)} are two writable servers, "
-                    "and neither is the successor of the other: shut one down, or make it a standby"
+                    f"{self.place} has two writable servers, {' and '.join(str(session.host) for session in newest)}, "
+                    "and neither is the successor of the other. Shut one down, or make it a standby."
                 )
             sessions = newest or sessions
             if objection := self.lineage.objection(self._seen[sessions[0]]):
@@ -189,7 +189,9 @@ class Servers:
             async with asyncio.timeout(self._timeout_s):
                 session = await open_session(self.address, host, self._password)
                 if not session.writable and not self.address.read_only:
-                    raise JournalUnavailable(f"{self.place} is a standby or read-only: it takes no writes")
+                    raise JournalUnavailable(
+                        f"{self.place} is a standby or read-only, so it accepts no writes. Use the primary's URL."
+                    )
                 if self._schema is None:
                     await session.configure_for_tables(self.address)
                 else:
@@ -203,12 +205,18 @@ class Servers:
                 raise
             if "not allowed in statement pooling mode" in str(error):
                 raise ConfigurationError(
-                    f"{self.place} is a pooler that allows no transactions: set its pool_mode to transaction or session"
+                    f"{self.place} is a pooler that allows no transactions. Set its pool_mode to transaction or "
+                    "session."
                 ) from error
             if isinstance(error, MISTAKES):
-                raise ConfigurationError(f"{self.place} refuses the connection: {error}") from error
+                raise ConfigurationError(
+                    f"{self.place} refuses the connection: {error}. Check the database, the role and the password in "
+                    "the URL."
+                ) from error
             if isinstance(error, ValueError | OverflowError):
-                raise ConfigurationError(f"{self.place} cannot be used as the URL says: {error}") from error
+                raise ConfigurationError(
+                    f"{self.place} cannot be used with the parameters in the URL: {error}"
+                ) from error
             if isinstance(error, FAILURES):
                 raise JournalUnavailable(f"{self.place} cannot be reached: {described(error)}") from error
             raise

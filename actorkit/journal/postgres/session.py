@@ -43,9 +43,9 @@ _CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
 
 _CHANGED: Final = "actorkit.server_changed"
 NOT_DURABLE: Final = {
-    "actorkit.fsync_off": "fsync was turned off on the server, so commits would not be on disk: turn it on",
-    "actorkit.no_wal_senders": "synchronous_standby_names is set, but with max_wal_senders = 0 the server does not "
-    "wait for a standby: correct one of them",
+    "actorkit.fsync_off": "fsync was turned off on the server, and commits would not be durable. Turn it on",
+    "actorkit.no_wal_senders": "synchronous_standby_names is set, but with max_wal_senders = 0 the server "
+    "does not wait for a standby. Correct one of the two settings",
 }
 """The checks of server-wide settings, which a session cannot override."""
 
@@ -232,12 +232,13 @@ async def open_session(address: Address, host: Host, source: PasswordSource | No
         rejected = asyncpg.UndefinedObjectError | asyncpg.DataError | asyncpg.CantChangeRuntimeParamError
         if isinstance(error, rejected) or "unsupported startup parameter" in str(error):
             raise ConfigurationError(
-                f"{address.place} rejects a parameter of the URL: {error}. Correct or remove it; use ?schema=name for "
-                "a schema, and ALTER ROLE for a setting that a pooler does not pass on"
+                f"{address.place} rejects a parameter of the URL: {error}. Correct or remove it. Use ?schema=name for "
+                "a schema, and ALTER ROLE for a setting that a pooler does not pass on."
             ) from error
         if isinstance(error, FileNotFoundError) and host.name and not host.name.startswith("/"):
             raise ConfigurationError(
-                f"{address.place}: a file named by sslrootcert, sslcert, sslkey or sslcrl does not exist"
+                f"A file named by sslrootcert, sslcert, sslkey or sslcrl in the URL of {address.place} does not exist. "
+                "Correct the path."
             ) from error
         raise
     try:
@@ -252,7 +253,9 @@ async def _password_from(source: PasswordSource, address: Address) -> str:
         result = source() if inspect.iscoroutinefunction(source) else await asyncio.to_thread(source)
         password: object = await result if inspect.isawaitable(result) else result
     except Exception as error:  # noqa: BLE001 - the user's function; its message may contain a secret
-        raise JournalUnavailable(f"{address.place}: the password function raised {type(error).__name__}") from None
+        raise JournalUnavailable(f"The password function for {address.place} raised {type(error).__name__}.") from None
     if not isinstance(password, str):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise ConfigurationError(f"{address.place}: the password function returned {type(password).__name__}, not str")
+        raise ConfigurationError(
+            f"The password function for {address.place} returned {type(password).__name__}, not str."
+        )
     return password

@@ -49,7 +49,9 @@ class Setup:
         """True if there is a journal. Waits for another process that is creating or upgrading it."""
         connection = self._connection
         if connection.get_server_version().major < _SERVER_OLDEST:
-            raise ConfigurationError(f"{self._place}: PostgreSQL {_SERVER_OLDEST} or newer is needed")
+            raise ConfigurationError(
+                f"The server at {self._place} is too old. PostgreSQL {_SERVER_OLDEST} or newer is needed."
+            )
         await connection.execute("SELECT pg_advisory_xact_lock(hashtext($1))", f"actorkit {self._schema}")
         # By to_regclass, which fails without the privilege to use the schema.
         await connection.execute("SELECT to_regclass($1)", f"{self._quoted}.meta")
@@ -60,7 +62,7 @@ class Setup:
         if not await connection.fetchval(_MAY_CREATE, self._quoted):
             raise ConfigurationError(
                 f"{self._place} has no journal in {self._schema}, and the role {await self._role()} may not create "
-                "one: run `actorkit journal init` as one that may"
+                "one. Run `actorkit journal init` with a role that has the CREATE privilege."
             )
         # A role that may not create schemas may have been given one.
         if not await connection.fetchval("SELECT to_regnamespace($1) IS NOT NULL", self._quoted):
@@ -69,8 +71,8 @@ class Setup:
             await connection.execute("".join((*STEPS, *REVISIONS, FUNCTIONS)))
         except (asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError, asyncpg.DuplicateFunctionError) as error:
             raise ConfigurationError(
-                f"{self._place}: the journal cannot be created in the schema {self._schema}: {error}. Give it a schema "
-                "of its own with ?schema=name"
+                f"The journal cannot be created in the schema {self._schema} of {self._place}: {error}. Give it a "
+                "schema of its own with ?schema=name."
             ) from error
         await connection.execute(f"""
             INSERT INTO meta VALUES ('schema', {len(STEPS)}), ('revision', {len(REVISIONS)}), ('shards', {shards}),
@@ -85,22 +87,26 @@ class Setup:
         needed = ["SELECT"] if read_only else ["SELECT", "INSERT", "UPDATE", "DELETE"]
         if missing := await connection.fetch(_MAY_NOT, self._quoted, NAMES, needed):
             raise ConfigurationError(
-                f"{place}: the role {await self._role()} lacks {', '.join(row[0] for row in missing)} in {schema}: "
-                f"grant it {', '.join(needed)} on all its tables, and EXECUTE on its functions"
+                f"At {place}, the role {await self._role()} lacks {', '.join(row[0] for row in missing)} in {schema}. "
+                f"Grant it {', '.join(needed)} on all tables of the schema, and EXECUTE on its functions."
             )
         meta = await self._meta()
         if meta["schema"] < len(STEPS):
             raise ConfigurationError(
-                f"{place} has version {meta['schema']} of the journal in {schema}, and this program needs {len(STEPS)}"
-                ": run `actorkit journal upgrade` with this URL; nodes that run go on meanwhile"
+                f"{place} has version {meta['schema']} of the journal in {schema}, and this program needs "
+                f"{len(STEPS)}. Run `actorkit journal upgrade` with this URL. Running nodes are not interrupted."
             )
         if unlogged := await connection.fetchval(_UNLOGGED, self._quoted, NAMES):
             raise ConfigurationError(
-                f"{place}: a crash would empty the unlogged table {unlogged} of {schema}: ALTER it with SET LOGGED"
+                f"At {place}, a crash would empty the unlogged table {unlogged} of {schema}. Run ALTER TABLE ... SET "
+                "LOGGED on it."
             )
         for setting in ("fsync", "full_page_writes"):
             if await connection.fetchval("SELECT current_setting($1)", setting) == "off":
-                hint = f"the server runs with {setting}=off: a power cut loses data unless its storage prevents that"
+                hint = (
+                    f"The server runs with {setting}=off, so a power cut can lose data unless its storage prevents "
+                    "that."
+                )
                 _log.warning("journal.not_durable", place=place, hint=hint)
         return meta
 
@@ -147,7 +153,10 @@ class Setup:
                 return len(REVISIONS)
             except asyncpg.PostgresError as error:
                 why = str(error)
-        hint = "it works as it is; run `actorkit journal upgrade` as the owner of the tables"
+        hint = (
+            "The journal works without this revision. To apply it, run `actorkit journal upgrade` as the owner of the "
+            "tables."
+        )
         _log.warning("journal.upgrade_pending", place=self._place, why=why, hint=hint)
         return revision
 
@@ -158,7 +167,7 @@ class Setup:
         if meta["schema"] > len(STEPS):
             raise ConfigurationError(
                 f"{self._place} has version {meta['schema']} of the journal in {self._schema}, and this program knows "
-                f"only {len(STEPS)}: install the newer version of actorkit that has upgraded it"
+                f"only {len(STEPS)}. Install the newer version of actorkit that upgraded it."
             )
         return meta
 

@@ -26,15 +26,15 @@ listed in the order in which an append locks them."""
 
 _SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
 _NOT_NAMED: Final = (
-    "the journal requires a standby, and synchronous_standby_names is empty: name a standby there, or run "
-    "`actorkit journal require --no-standby`"
+    "The journal requires a standby, and synchronous_standby_names is empty. Name a standby there, or run `actorkit "
+    "journal require --no-standby`."
 )
 _NOT_CONNECTED: Final = (
-    "the journal requires a standby, and none of synchronous_standby_names is connected: start one, or empty that "
-    "setting and run `actorkit journal require --no-standby`"
+    "The journal requires a standby, and none of synchronous_standby_names is connected. Start one, or empty that "
+    "setting and run `actorkit journal require --no-standby`."
 )
 _NOT_VISIBLE: Final = (
-    "the journal requires a standby, and the role {role} cannot see standbys: GRANT pg_read_all_stats TO {role}"
+    "The journal requires a standby, and the role {role} cannot see standbys. Run: GRANT pg_read_all_stats TO {role}"
 )
 
 _STATE: Final = f"""
@@ -113,18 +113,18 @@ async def set_requirement(connection: Connection, schema: str, required: bool) -
     quoted = identifier(schema)
     named, connected, visible, role = await connection.fetchrow(_STATE)
     if not await connection.fetchval(_OWNS):
-        raise ConfigurationError(f"the role {role} does not own the journal's tables: run this as their owner")
+        raise ConfigurationError(f"The role {role} does not own the journal's tables. Run this command as their owner.")
     if required and not visible:
-        raise ConfigurationError(f"the role {role} cannot see standbys: GRANT pg_read_all_stats TO {role}")
+        raise ConfigurationError(f"The role {role} cannot see standbys. Run: GRANT pg_read_all_stats TO {role}")
     if required and not (named and connected):
         raise ConfigurationError(
-            "no synchronous standby is connected, so the requirement would stop all commands: name a running standby "
-            "in synchronous_standby_names first"
+            "No synchronous standby is connected, so the requirement would stop all commands. First name a running "
+            "standby in synchronous_standby_names."
         )
     if named and visible and not connected:
         raise ConfigurationError(
-            "every commit waits for a standby in synchronous_standby_names, and none is connected: empty that setting "
-            "first"
+            "Every commit waits for a standby in synchronous_standby_names, and none is connected. First empty that "
+            "setting."
         )
     if required:
         triggers = (_TRIGGER.format(schema=quoted, table=table) for table in _TABLES)

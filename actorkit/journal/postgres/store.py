@@ -83,8 +83,8 @@ class PostgresJournal:
         self._schema = (self._address.schema or "actorkit") if schema is None else check_schema_name(schema)
         if self._address.read_only and len(self._address.hosts) > 1:
             raise ConfigurationError(
-                f"{self._address.place} has read_only=true and several hosts, which may be at different positions: "
-                "name one"
+                f"{self._address.place} has read_only=true and several hosts, which may be at different positions. "
+                "Name only one host."
             )
         self._settings = settings
         self._password = password
@@ -179,7 +179,8 @@ class PostgresJournal:
 
     def _no_journal(self) -> ConfigurationError:
         return ConfigurationError(
-            f"there is no journal in {self._schema} of {self._address.place}: `actorkit journal init` makes one"
+            f"There is no journal in {self._schema} of {self._address.place}. Check the URL, or create one with "
+            "`actorkit journal init`."
         )
 
     async def find(self) -> None:
@@ -225,12 +226,14 @@ class PostgresJournal:
 
     async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
         if self._appends_waiting >= _APPENDS_WAITING_MAX:
-            raise JournalUnavailable(f"{self._appends.place}: {self._appends_waiting} batches are waiting already")
+            raise JournalUnavailable(
+                f"{self._appends_waiting} batches are waiting for {self._appends.place} already. Retry later."
+            )
         self._appends_waiting += 1
         try:
             async with self._append_lock:
                 if self._appender is None:
-                    raise JournalUnavailable(f"{self._appends.place}: the journal is not open")
+                    raise JournalUnavailable(f"The journal at {self._appends.place} is not open.")
                 return await self._appender.append(batch)
         finally:
             self._appends_waiting -= 1
@@ -485,7 +488,9 @@ class PostgresJournal:
         try:
             await self._rest.write(postgres_rows.ADD[table], *map(list, zip(*rows, strict=True)))
         except Contradiction as error:
-            raise JournalUnavailable(f"{self._rest.place}: somebody else is copying into it: {error}") from error
+            raise JournalUnavailable(
+                f"Another process is copying into {self._rest.place} ({error}). Run only one copy at a time."
+            ) from error
 
     async def clear_rows(self) -> None:
         await self._rest.write(postgres_rows.CLEAR + (", origin" if await self._may_have_origins() else ""))

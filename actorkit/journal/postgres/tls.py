@@ -58,7 +58,7 @@ def _context(given: Mapping[str, str]) -> ssl.SSLContext:
     ):
         if name in given:
             if given[name] not in versions:
-                raise ConfigurationError(f"the parameter {name} of the PostgreSQL URL must be TLSv1.2 or TLSv1.3")
+                raise ConfigurationError(f"The parameter {name} of the PostgreSQL URL must be TLSv1.2 or TLSv1.3.")
             setattr(context, attribute, versions[given[name]])
     if "sslcert" in given:
         context.load_cert_chain(given["sslcert"], given.get("sslkey"), lambda: given.get("sslpassword", ""))
@@ -142,4 +142,4 @@ async def _expect(address: Address, reader: asyncio.StreamReader, step: int) -> 
 
 
 def _unbound(address: Address, why: str) -> ConfigurationError:
-    return ConfigurationError(f"{address.place}: channel_binding=require cannot be met: {why}")
+    return ConfigurationError(f"channel_binding=require cannot be met for {address.place}, because {why}.")

@@ -101,7 +101,10 @@ class SqliteAppender:
         except sqlite3.IntegrityError as error:
             self.forget()
             db.execute("ROLLBACK TO alone")
-            result = JournalCorrupt(f"{append.stream}: a record is there already that nobody was to write: {error}")
+            result = JournalCorrupt(
+                f"{append.stream} already has a record where this node was about to write ({error}). Run `actorkit "
+                "journal verify`."
+            )
             _log.critical("journal.corrupt", stream=append.stream, shard=append.shard, error=str(error))
         db.execute("RELEASE alone")
         return result

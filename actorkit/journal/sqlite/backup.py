@@ -36,7 +36,7 @@ def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], Non
     """
     schema = _check_journal(journal)
     if backup.exists():
-        raise ConfigurationError(f"there is a file {backup} already: give another name, or delete it")
+        raise ConfigurationError(f"The file {backup} already exists. Choose another name, or delete it.")
     try:
         with replacing(backup, like=journal) as part, ThreadPoolExecutor(1) as thread:
             size = journal.stat().st_size
@@ -45,7 +45,7 @@ def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], Non
                 progress("written", min(part.stat().st_size, size), size)
             written.result()
     except (OSError, sqlite3.Error) as error:
-        raise JournalUnavailable(f"{backup} cannot be written: {error}") from error
+        raise JournalUnavailable(f"The backup {backup} cannot be written: {error}") from error
     progress("written", size, size)
 
 
@@ -68,7 +68,7 @@ def restore(journal: Path, backup: Path) -> Path | None:
     """
     _check_journal(backup)
     if has_members(journal) or _has_older_nodes(journal):
-        raise ConfigurationError(f"nodes use {journal}: stop them first, since they know more than the backup")
+        raise ConfigurationError(f"Nodes are using {journal}. Stop them before you restore it.")
     former = None
     with replacing(journal, like=journal if journal.exists() else backup) as part:
         with closing(connect_read_only(backup)) as source, closing(sqlite3.connect(part, isolation_level=None)) as db:
@@ -104,7 +104,7 @@ def _has_older_nodes(journal: Path) -> bool:
 def _check_journal(file: Path) -> int:
     """Returns the schema. Raises ``ConfigurationError`` for a file that is no journal, a damaged or a newer one."""
     if not file.is_file():
-        raise ConfigurationError(f"there is no file {file}")
+        raise ConfigurationError(f"There is no file {file}. Check the path.")
     try:
         with closing(connect_read_only(file)) as db:
             schema = stored_schema(db)
@@ -112,8 +112,8 @@ def _check_journal(file: Path) -> int:
     except sqlite3.DatabaseError as error:
         raise ConfigurationError(f"{file} cannot be read as a journal: {error}") from error
     if schema is None:
-        raise ConfigurationError(f"{file} is no journal of actorkit")
+        raise ConfigurationError(f"{file} is not an actorkit journal. Check the path.")
     if damage != "ok":
-        raise ConfigurationError(f"{file} is damaged: {damage}")
+        raise ConfigurationError(f"{file} is damaged: {damage}. Use another backup.")
     check_schema(file, schema)
     return schema

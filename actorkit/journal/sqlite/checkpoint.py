@@ -50,8 +50,8 @@ class Checkpointer:
         busy, frames, moved = _checkpoint(db, "FULL")
         if busy or frames != moved:
             raise JournalUnavailable(
-                f"{self._file}: another process has kept it locked or a read of it open for "
-                f"{self._settings.busy_timeout_s:g} s, so that leftovers of a crash cannot be settled; retry"
+                f"{self._file} cannot be recovered after a crash, because another process has kept it locked or kept a "
+                f"read open for {self._settings.busy_timeout_s:g} s. End that process, and retry."
             )
         db.execute("BEGIN IMMEDIATE")
         touch(db)

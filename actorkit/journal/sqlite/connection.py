@@ -54,7 +54,7 @@ class WriterConnection:
 
     def crashed(self, error: BaseException) -> None:
         """Ends all writing: it is unknown if locks are held, and what a checkpoint has done."""
-        self.failed = JournalFailed(f"{self._file}: its writer has failed: {error!r}; this process must end")
+        self.failed = JournalFailed(f"The writer of {self._file} has failed with {error!r}. This process must exit.")
         self.failed.__cause__ = error
         _log.critical("journal.writer_failed", file=self._file, error=repr(error), exc_info=error)
 
@@ -109,7 +109,7 @@ class WriterConnection:
             raise self.failed.with_traceback(None)
         db = self._db
         if db is None:
-            raise JournalUnavailable(f"{self._file}: the journal is not open")
+            raise JournalUnavailable(f"The journal {self._file} is not open.")
         written = committing = False
         try:
             db.execute("BEGIN IMMEDIATE")
@@ -138,7 +138,7 @@ class WriterConnection:
         """Rewrites the file without its free pages, in one transaction."""
         db = self._db
         if db is None:
-            raise JournalUnavailable(f"{self._file}: the journal is not open")
+            raise JournalUnavailable(f"The journal {self._file} is not open.")
         try:
             # VACUUM builds a temporary copy of the whole database.
             db.execute("PRAGMA temp_store=FILE")
@@ -157,8 +157,8 @@ class WriterConnection:
         for name, known in self._files.items():
             if known is not None and found[name] != known:
                 self.failed = JournalFailed(
-                    f"{name} has been deleted or replaced while it was in use; this process must end. What it has "
-                    "answered since is lost: restore a copy before you start again"
+                    f"{name} has been deleted or replaced while it was in use, so this process must exit. Commands "
+                    "acknowledged since then are lost. Restore a backup before you start again."
                 )
                 raise self.failed
         self._files = found
@@ -172,7 +172,9 @@ class WriterConnection:
         try:
             db.execute("ROLLBACK")
         except sqlite3.Error as error:
-            self.failed = JournalFailed(f"{self._file}: a transaction cannot be rolled back: {error}")
+            self.failed = JournalFailed(
+                f"A transaction on {self._file} cannot be rolled back: {error}. This process must exit."
+            )
             raise self.failed from error
 
     def _failure(self, error: Exception) -> Exception:

@@ -131,7 +131,9 @@ def page_of(found: DueRows, row: Sequence[Any]) -> DuePage:
     try:
         parts = struct.Struct(f"<{lengths or ''}").unpack(content or b"")
     except struct.error as error:
-        raise JournalCorrupt("the calls that are due have other lengths") from error
+        raise JournalCorrupt(
+            "The stored messages and reminders do not have their recorded lengths. Restore the journal from a backup."
+        ) from error
     for (n, number), call in zip(_calls(numbers), parts, strict=True):
         calls.setdefault(n, []).append((number, call))
     page = DuePage([], found.next_us)

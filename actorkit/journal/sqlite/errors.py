@@ -45,8 +45,8 @@ def is_fatal(error: BaseException) -> bool:
 def no_lock(file: str, within_s: float) -> str:
     """Returns the text of the error for a lock that another process has held for too long."""
     return (
-        f"{file}: no lock within {within_s:g} s, nothing was stored; retry. Another process has the lock beside the "
-        "file and keeps it: if it is stopped, let it go on or kill it"
+        f"The lock of {file} was not free within {within_s:g} s, so nothing was stored. Another process holds the lock "
+        "file. If it is suspended, resume or kill it. Then retry."
     )
 
 
@@ -55,13 +55,13 @@ def write_error(error: sqlite3.Error, file: str, *, written: bool) -> JournalErr
     text = f"{file}: {error} ({_name(error) or type(error).__name__})"
     translated: JournalError
     if is_fatal(error):
-        translated = JournalFailed(f"{text}: what is on disk is no longer known, this process must end")
+        translated = JournalFailed(f"{text}. The state of the file on disk is unknown, so this process must exit.")
     elif written:
-        translated = AppendUncertain(f"{text}: whether the write is stored is unknown")
+        translated = AppendUncertain(f"{text}. It is unknown whether the write is stored.")
     elif is_busy(error):
-        translated = JournalUnavailable(f"{text}: another process holds the file, nothing was stored; retry")
+        translated = JournalUnavailable(f"{text}. Another process holds the file, so nothing was stored. Retry later.")
     else:
-        translated = JournalUnavailable(f"{text}: nothing was stored")
+        translated = JournalUnavailable(f"{text}. Nothing was stored.")
     translated.__cause__ = error
     return translated
 
@@ -71,7 +71,7 @@ def read_error(error: sqlite3.Error, file: str) -> JournalError:
     text = f"{file}: {error} ({_name(error) or type(error).__name__})"
     translated: JournalError
     if _name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
-        translated = JournalCorrupt(f"{text}: restore the file from a backup")
+        translated = JournalCorrupt(f"{text}. Restore the file from a backup.")
     else:
         translated = JournalUnavailable(text)
     translated.__cause__ = error

@@ -129,7 +129,10 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     try:
         payloads = list(struct.Struct(f"<{lengths}").unpack(content))
     except struct.error as error:
-        raise JournalCorrupt(f"{stream}: the payloads from event {sequences[0]} on have other lengths") from error
+        raise JournalCorrupt(
+            f"The events of {stream} from {sequences[0]} on do not have their recorded lengths. Restore the journal "
+            "from a backup."
+        ) from error
     kinds: Sequence[tuple[str, int]]
     count = len(sequences)
     if types.count(types[0]) == versions.count(versions[0]) == count:
@@ -150,7 +153,10 @@ def records_of(row: Sequence[Any]) -> list[Recorded]:
     try:
         parts = struct.Struct(f"<{row[-2] or ''}").unpack(row[-1] or b"")
     except struct.error as error:
-        raise JournalCorrupt(f"{heads[2][0]} and others: the records have other lengths") from error
+        raise JournalCorrupt(
+            f"The records of {heads[2][0]} and others do not have their recorded lengths. Restore the journal from a "
+            "backup."
+        ) from error
     outcomes = [None if is_missing else outcome for is_missing, outcome in zip(missing, parts[2::3], strict=True)]
     return list(map(Recorded, *heads, parts[::3], times, epochs, parts[1::3], keys, outcomes))
 
@@ -162,7 +168,10 @@ def starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[li
     try:
         payloads = struct.Struct(f"<{lengths or ''}").unpack(content or b"")
     except struct.error as error:
-        raise JournalCorrupt(f"{streams[0]} and others: the payloads have other lengths") from error
+        raise JournalCorrupt(
+            f"The events of {streams[0]} and others do not have their recorded lengths. Restore the journal from a "
+            "backup."
+        ) from error
     found: dict[int, list[StoredEvent]] = {}
     for (n, sequence, time_us, type, version), payload in zip(_events(events), payloads, strict=True):
         found.setdefault(n, []).append((sequence, type, version, payload, time_us))

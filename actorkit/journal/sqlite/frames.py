@@ -101,7 +101,7 @@ def _as_read(append: Append | msgspec.Raw) -> Append | str:
         # A key may be of a subclass of str.
         return _decoder.decode(msgspec.msgpack.encode([append], enc_hook=str.__str__))[0]
     except _UNFIT as error:
-        return f"it has text that is no UTF-8, a number beyond 64 bits, or a value of a wrong type: {error}"
+        return f"it has text that is not UTF-8, a number beyond 64 bits, or a value of a wrong type: {error}"
 
 
 def receipt_of(results: Sequence[AppendResult]) -> Receipt:

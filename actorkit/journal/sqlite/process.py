@@ -100,7 +100,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
             )
         except Exception as error:
             self.gone = True
-            raise JournalUnavailable(f"{self._file}: no append process can be started: {error!r}") from error
+            raise JournalUnavailable(f"The append process for {self._file} cannot be started: {error!r}") from error
         self._transport = transport
         self._input = cast("asyncio.WriteTransport", transport.get_pipe_transport(0))
         # Each batch leaves at once: uvloop would keep it until this turn of the loop has done everything else.
@@ -116,10 +116,10 @@ class AppendProcess(asyncio.SubprocessProtocol):
                 results_of(await opened)
         except TimeoutError:
             await self.close()
-            raise JournalUnavailable(f"{self._file}: its append process does not start") from None
+            raise JournalUnavailable(f"The append process for {self._file} did not start in time.") from None
         except AppendUncertain as error:
             await self.close()
-            raise JournalUnavailable(f"{self._file}: its append process has ended before it could begin") from error
+            raise JournalUnavailable(f"The append process for {self._file} exited while it was starting.") from error
         except BaseException:
             await self.close()
             raise
@@ -129,7 +129,10 @@ class AppendProcess(asyncio.SubprocessProtocol):
         """Appends as ``Journal.append`` does; the batch is sent already when this returns."""
         outcome: asyncio.Future[list[AppendResult]] = self._loop.create_future()
         if len(self._waiting) >= self._settings.jobs_max:
-            text = f"{self._file}: {self._settings.jobs_max} writes are waiting already"
+            text = (
+                f"{self._settings.jobs_max} writes are waiting for {self._file} already. Retry later, or raise "
+                "SqliteSettings.jobs_max."
+            )
             outcome.set_exception(JournalUnavailable(text))
             return outcome
 
@@ -163,7 +166,9 @@ class AppendProcess(asyncio.SubprocessProtocol):
 
     def _send(self, content: bytes, answered: Answered) -> None:
         if self.gone or self._input is None or self._input.is_closing():
-            answered(JournalUnavailable(f"{self._file}: its append process has ended; retry"))
+            answered(
+                JournalUnavailable(f"The append process for {self._file} has exited, and nothing was stored. Retry.")
+            )
             return
         self._waiting.append(answered)
         self._input.write(content)
@@ -254,7 +259,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         if not unanswered:
             return
         _log.warning("journal.append_process_ended", file=self._file, unanswered=len(unanswered))
-        text = f"{self._file}: its append process has ended: whether the batch is stored is unknown"
+        text = f"The append process for {self._file} has exited. It is unknown whether the batch is stored."
         # Also where whoever has sent it waits no longer: it may be stored all the same.
         self._failed(AppendUncertain(text))
         for waiting in unanswered:

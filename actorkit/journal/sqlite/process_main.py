@@ -86,8 +86,8 @@ class _AppendServer:
 
     def open(self) -> Receipt:
         if self._format != FORMAT:
-            why = "it is of another version of actorkit, which was installed while this one runs: restart"
-            return _failed(JournalUnavailable(f"{self._file}: the append process cannot serve it: {why}"))
+            why = "another version of actorkit was installed while this node was running. Restart the node"
+            return _failed(JournalUnavailable(f"The append process cannot serve {self._file}, because {why}."))
         try:
             self._lock.open()
             with ExitStack() as lock:
@@ -95,7 +95,7 @@ class _AppendServer:
                 # The process that is served has settled what a crash had left when it opened the file.
                 shards, _, _ = self._connection.open(None, settle=False)
         except (ActorkitError, OSError, _NoLock) as error:
-            return _failed(JournalUnavailable(f"{self._file}: the append process cannot open it: {error!r}"))
+            return _failed(JournalUnavailable(f"The append process cannot open {self._file}: {error!r}"))
         self._appender = SqliteAppender(shards=shards, settings=self._settings)
         self._connection.on_rollback(self._appender.forget)
         return Receipt(results=[])
@@ -121,7 +121,11 @@ class _AppendServer:
             return _failed(error)
         except Exception as error:  # noqa: BLE001 - whoever asked gets what happened
             _log.error("journal.append_raised", file=self._file, error=repr(error), exc_info=error)
-            return _failed(AppendUncertain(f"{self._file}: {error!r}: whether the batch is stored is unknown"))
+            return _failed(
+                AppendUncertain(
+                    f"An append to {self._file} failed with {error!r}. It is unknown whether the batch is stored."
+                )
+            )
         if len(appends) < len(read):
             stored = iter(results)
             results = [next(stored) if isinstance(each, Append) else Refused(each) for each in read]

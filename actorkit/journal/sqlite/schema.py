@@ -53,9 +53,9 @@ def _identify(db: sqlite3.Connection, file: str) -> None:
     except sqlite3.DatabaseError as error:
         if getattr(error, "sqlite_errorname", "") != "SQLITE_NOTADB":
             raise
-        raise ConfigurationError(f"{file} is not an SQLite database: give the journal a file of its own") from error
+        raise ConfigurationError(f"{file} is not an SQLite database. Give the journal a file of its own.") from error
     if marked != APPLICATION_ID and (marked or tables):
-        raise ConfigurationError(f"{file} is not a journal of actorkit: give the journal a file of its own")
+        raise ConfigurationError(f"{file} is not a journal of actorkit. Give the journal a file of its own.")
 
 
 def _application_id(db: sqlite3.Connection) -> int:
@@ -99,7 +99,10 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
     """
     mode = db.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":
-        raise JournalUnavailable(f"{file}: SQLite cannot use its log file (mode {mode}): is it on a local file system?")
+        raise JournalUnavailable(
+            f"SQLite cannot use a write-ahead log for {file} (journal mode {mode}). Put the file on a local file "
+            "system."
+        )
     if _application_id(db) != APPLICATION_ID:
         with _transaction(db):
             create_tables(db, shards_of_new(shards))
@@ -109,7 +112,7 @@ def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int,
     check_schema(file, schema)
     features_in(file, meta)
     if schema != newest_schema():
-        raise JournalUnavailable(f"{file} was replaced by an older journal while it was being opened; retry")
+        raise JournalUnavailable(f"{file} was replaced by an older journal while it was being opened. Retry.")
     if shards is not None and meta["shards"] != shards:
         raise NamespaceMismatch("shards", meta["shards"], shards)
     if meta.get("revision", 0) < len(REVISIONS):

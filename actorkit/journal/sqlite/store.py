@@ -112,9 +112,14 @@ class SqliteJournal:
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens it as the protocol says; a file that is no journal, or a newer one, raises ``ConfigurationError``."""
         if sqlite3.sqlite_version_info < _SQLITE_OLDEST:
-            raise ConfigurationError(f"SQLite {sqlite3.sqlite_version} is too old: at least 3.37.1 is needed")
+            raise ConfigurationError(
+                f"SQLite {sqlite3.sqlite_version} is too old. Use a Python that has SQLite 3.37.1 or newer."
+            )
         if not self._file.parent.is_dir():
-            raise JournalUnavailable(f"{self._file}: there is no directory {self._file.parent}; create it first")
+            raise JournalUnavailable(
+                f"The journal {self._file} cannot be created, because there is no directory {self._file.parent}. "
+                "Create it first."
+            )
         await self.upgrade()
         writer = SqliteWriter(self._file, self._settings)
         # What an earlier loop has left behind will never end.
@@ -140,7 +145,9 @@ class SqliteJournal:
 
     async def find(self) -> None:
         if not self._file.exists():
-            raise ConfigurationError(f"there is no journal {self._file}: `actorkit journal init` makes one")
+            raise ConfigurationError(
+                f"There is no journal {self._file}. Check the path, or create one with `actorkit journal init`."
+            )
 
     async def upgrade(self, progress: Progress | None = None) -> None:
         """Migrates an older journal, after copying it to ``<file>.schema-<number>.bak``. ``open`` does this too."""
@@ -198,7 +205,7 @@ class SqliteJournal:
 
     def _open_writer(self) -> SqliteWriter:
         if self._writer is None:
-            raise JournalUnavailable(f"{self._file}: the journal is not open")
+            raise JournalUnavailable(f"The journal {self._file} is not open.")
         return self._writer
 
     async def _read(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
@@ -210,12 +217,18 @@ class SqliteJournal:
             try:
                 await writer.run(touch)
             except AppendUncertain as error:
-                text = f"{self._file}: a commit has failed and none has succeeded since: nothing can be said yet"
+                text = (
+                    f"{self._file} cannot be read yet, because a commit has failed and none has succeeded since. Retry "
+                    "later."
+                )
                 raise JournalUnavailable(text) from error
         if self._reader is None:
-            raise JournalUnavailable(f"{self._file}: the journal is not open")
+            raise JournalUnavailable(f"The journal {self._file} is not open.")
         if self._reads >= self._settings.reads_max:
-            raise JournalUnavailable(f"{self._file}: {self._reads} reads are waiting already")
+            raise JournalUnavailable(
+                f"{self._reads} reads are waiting for {self._file} already. Retry later, or raise "
+                "SqliteSettings.reads_max."
+            )
         self._reads += 1
         try:
             return list(await self._reader.execute_fetchall(statement, parameters))
@@ -360,7 +373,9 @@ class SqliteJournal:
         if group is None:
             group = self._snapshots = _SnapshotGroup()
         if len(group.snapshots) >= _SNAPSHOTS_AT_ONCE:
-            raise JournalUnavailable(f"{self._file}: {_SNAPSHOTS_AT_ONCE} snapshots are waiting already")
+            raise JournalUnavailable(
+                f"{_SNAPSHOTS_AT_ONCE} snapshots are waiting for {self._file} already. Retry later."
+            )
         # Before there is a task, which begins at once where the loop's tasks do.
         group.snapshots.append((snapshot, keep))
         if group.task is None:

@@ -80,7 +80,9 @@ class SqliteWriter:
         try:
             self._lock.open()
         except OSError as error:
-            raise JournalUnavailable(f"{self._file}: the lock file beside it cannot be opened: {error}") from error
+            raise JournalUnavailable(
+                f"The lock file next to {self._file} cannot be opened: {error}. Check the directory's permissions."
+            ) from error
         self._thread.start()
         return await self._submit(lambda: self.connection.open(shards))
 
@@ -112,7 +114,10 @@ class SqliteWriter:
             raise self.connection.failed.with_traceback(None)
         loop = asyncio.get_running_loop()
         if self._jobs.qsize() >= self._settings.jobs_max:
-            raise JournalUnavailable(f"{self._file}: {self._settings.jobs_max} writes are waiting already")
+            raise JournalUnavailable(
+                f"{self._settings.jobs_max} writes are waiting for {self._file} already. Retry later, or raise "
+                "SqliteSettings.jobs_max."
+            )
         job = _Job(work, loop.create_future())
         job.timer = loop.call_later(self._settings.busy_timeout_s, self._give_up, job)
         self._jobs.put(job)

@@ -23,7 +23,7 @@ class FaultKind(msgspec.Struct, frozen=True):
     """One way in which things go wrong."""
 
     numbers: tuple[int, ...]
-    """The numbers that it has among the faults of ``docs/explanation/guarantees.md``."""
+    """Kept for compatibility. Identify a kind by its name in ``CATALOGUE``."""
     intensity: str
     """The meaning of the intensity, from 0 to 1."""
     hits: str
@@ -73,7 +73,7 @@ CATALOGUE: dict[str, FaultKind] = {
         nodes_min=2,
     ),
 }
-"""All kinds. Faults 27 to 29 are the workload's: what it cancels, how slowly it reads, which commands it sends."""
+"""All kinds of fault, by name. Cancelled calls, slow readers and failing commands come from the workload."""
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,0 +1,8 @@
+"""Erasure of personal data by destroying its key (crypto-shredding). It needs the extra `actorkit[erasure]`.
+
+`vault.py` has the API, `cipher.py` the format of a sealed value, and `database.py` the access to SQLite and PostgreSQL.
+"""
+
+from actorkit.erasure.vault import Erasure, Vault
+
+__all__ = ["Erasure", "Vault"]

@@ -1,0 +1,95 @@
+"""The generated references are complete, and the hand-written pages name only things that exist."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import re
+
+import msgspec
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+
+from actorkit import ActorSystem, SystemSettings
+from actorkit._compat.settings import retired_defaults
+from actorkit.cli.main import main
+from actorkit.journal.settings import PostgresSettings, SqliteSettings
+from actorkit.operations import NodeMetrics
+from actorkit.projection.settings import ProjectionSettings
+from docs._ext import api, cli, metrics, settings
+from tests.compatibility.inventory import PUBLIC_MODULES
+from tests.docs.pages import DOCS, PROJECT
+
+pytestmark = pytest.mark.slow
+
+PAGES = [PROJECT / "README.md", *PROJECT.glob("examples/*/README.md"), *DOCS.rglob("*.md")]
+CURRENT = {page: page.read_text() for page in PAGES if page.name != "upgrade-actorkit.md"}
+"""The upgrade guide is left out, because it names what was removed."""
+
+
+def defaults(of):
+    for field in dataclasses.fields(of) if dataclasses.is_dataclass(of) else msgspec.structs.fields(of):
+        value = getattr(of, field.name)
+        if field.name not in retired_defaults(type(of)):
+            yield type(of).__name__, field.name, value
+            if type(value).__name__.endswith("Settings"):
+                yield from defaults(value)
+
+
+def test_every_setting_is_listed_with_its_default_and_meaning():
+    sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", settings.markdown(), re.MULTILINE | re.DOTALL))
+    for root in (SystemSettings(), SqliteSettings(), PostgresSettings(), ProjectionSettings()):
+        for cls, name, value in defaults(root):
+            row = rf"^\| `{name}` \| {re.escape(settings.shown(name, value))} \| [^ |]"
+            assert re.search(row, sections[cls], re.MULTILINE), (cls, name)
+    assert "| `answers_max_bytes` | 64 MiB |" in sections["PersistenceSettings"]
+    assert "| `keys_max` | 100,000 |" in sections["PersistenceSettings"]
+    named = {each for text in CURRENT.values() for each in re.findall(r"`(\w+Settings)\.(\w+)`", text)}
+    assert named
+    assert [(cls, name) for cls, name in named if f"| `{name}` |" not in sections[cls]] == []
+
+
+async def exposed():
+    registry = CollectorRegistry()
+    async with ActorSystem("memory://") as system:
+        registry.register(NodeMetrics(system))
+        return re.findall(r"^# TYPE (\w+) (\w+)$", generate_latest(registry).decode(), re.MULTILINE)
+
+
+def test_every_metric_is_listed():
+    page = metrics.markdown()
+    assert [name for name, kind in asyncio.run(exposed()) if f"| `{name}` | {kind} |" not in page] == []
+    assert "| `actorkit_projection_stopped` | gauge | `projection`, `reason` |" in page
+    named = re.findall(r"`(actorkit_\w+)", CURRENT[DOCS / "how-to" / "monitor.md"])
+    assert named
+    assert [name for name in named if f"`{name}`" not in page] == []
+
+
+def test_every_public_module_has_a_page(tmp_path):
+    api.write_pages(tmp_path)
+    assert sorted(page.stem for page in tmp_path.iterdir()) == sorted(PUBLIC_MODULES)
+    assert ".. autoclass:: ActorSystem\n" in (tmp_path / "actorkit.rst").read_text()
+
+
+def test_every_command_and_option_that_a_page_uses_exists():
+    options = {}
+    for context in cli.commands(main, "actorkit"):
+        own = {name for param in context.command.get_params(context) for name in (*param.opts, *param.secondary_opts)}
+        options[cli.name_of(context)] = own | (options[cli.name_of(context.parent)] if context.parent else set())
+    used = [
+        (page.name, line.split())
+        for page, text in CURRENT.items()
+        for block in re.findall(r"^ *```sh\n(.*?)^ *```$", text, re.MULTILINE | re.DOTALL)
+        for line in re.findall(r"^ *(actorkit [^#|>\n]*)", block, re.MULTILINE)
+    ]
+    used += [
+        (page.name, line.split()) for page, text in CURRENT.items() for line in re.findall(r"`(actorkit [^`]+)`", text)
+    ]
+    assert used
+    for page, words in used:
+        command = "actorkit"
+        for word in words[1:]:
+            if f"{command} {word}" in options:
+                command = f"{command} {word}"
+        assert command != "actorkit" or not words[1][0].islower(), (page, words)
+        assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)

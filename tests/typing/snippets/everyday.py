@@ -1,0 +1,38 @@
+"""The synchronous client, followed events and sealed values keep their types."""
+
+from typing import assert_type
+
+from actorkit import ActorSystem, Client, Event, PersistentActor, Sealed, State, Vault, applies, command
+
+
+class Added(Event):
+    count: int
+
+
+class Total(State):
+    count: int = 0
+
+    @applies(Added)
+    def added(self, event: Added) -> None:
+        self.count += event.count
+
+
+class Adder(PersistentActor[Total, Added]):
+    @command
+    def add(self, count: int) -> int:
+        self.emit(Added(count))
+        return self.state.count
+
+
+def synchronous(client: Client) -> None:
+    assert_type(client(client.get(Adder, "a").add(1)), int)
+    assert_type(client.run(lambda system: system.state_at(Adder, "a", version=1)).state, Total)
+    client(client.get(Adder, "a").add("one"))  # error
+
+
+async def asynchronous(system: ActorSystem, vault: Vault, name: str) -> None:
+    async for each in system.events(Adder, "a"):
+        print(each.event.missing)  # error
+    assert_type(await vault.open(await vault.seal("s", name)), str | None)
+    number: Sealed[int] = await vault.seal("s", name)  # error
+    print(number)
