@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
 import warnings
+from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
+import actorkit
+from actorkit.persistence.commands import Method
 from docs._ext.library import prose, table
 from tests.compatibility.inventory import PUBLIC_MODULES
 
@@ -24,6 +28,7 @@ def _summary(module: ModuleType) -> str:
 
 def markdown() -> str:
     rows = [(f"[`{each.__name__}`](api/{each.__name__}.rst)", prose(_summary(each))) for each in _modules()]
+    rows.append(("[Returned objects](api/returned.rst)", "Objects that you get from the API and never import."))
     return table(("Module", "Contents"), rows) + "\n\n```{toctree}\n:hidden:\n:glob:\n\napi/*\n```"
 
 
@@ -47,6 +52,31 @@ def _entry(module: ModuleType, name: str, documented: dict[int, str]) -> str:
     return f".. autoclass:: {name}\n   :members:\n   :undoc-members:\n"
 
 
+def _returned_types(cls: type) -> Iterator[type]:
+    """The library's classes that the public methods and properties of ``cls`` name in their return annotations."""
+    for name, member in vars(cls).items():
+        function = inspect.unwrap(member.fget if isinstance(member, property) else member)
+        if inspect.isfunction(function) and not name.startswith("_"):
+            for word in re.findall(r"\w+", str(function.__annotations__.get("return", ""))):
+                found = function.__globals__.get(word)
+                if inspect.isclass(found) and re.match(r"actorkit\.(?!_)", found.__module__):
+                    yield found
+
+
+def _returned_page(documented: dict[int, str]) -> str:
+    exported = [value for name in actorkit.__all__ if inspect.isclass(value := getattr(actorkit, name))]
+    classes = {Method, *(found for cls in exported for found in _returned_types(cls) if id(found) not in documented)}
+    head = (
+        "Returned objects\n================\n\nYou get these objects from the API and never import them. For example, "
+        "``self.context`` in a handler is a ``Decision``, and ``pool.reserve`` is a ``Method``.\n"
+    )
+    ordered = sorted(classes, key=lambda cls: cls.__name__)
+    entries = (
+        f".. autoclass:: {cls.__module__}.{cls.__name__}()\n   :members:\n   :undoc-members:\n" for cls in ordered
+    )
+    return "\n".join((head, *entries))
+
+
 def write_pages(directory: Path) -> None:
     """Writes only the pages that have changed, so that an incremental build stays quick."""
     directory.mkdir(exist_ok=True)
@@ -57,6 +87,7 @@ def write_pages(directory: Path) -> None:
         entries = (_entry(module, name, documented) for name in sorted(module.__all__, key=str.casefold))
         head = f"{title}\n{'=' * len(title)}\n\n.. py:module:: {title}\n\n{_summary(module)}\n"
         pages[directory / f"{title}.rst"] = "\n".join((head, *entries))
+    pages[directory / "returned.rst"] = _returned_page(documented)
     for stale in set(directory.glob("*.rst")) - pages.keys():
         stale.unlink()
     for path, text in pages.items():

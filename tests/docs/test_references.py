@@ -67,7 +67,8 @@ def test_every_metric_is_listed():
 
 def test_every_public_module_has_a_page(tmp_path):
     api.write_pages(tmp_path)
-    assert sorted(page.stem for page in tmp_path.iterdir()) == sorted(PUBLIC_MODULES)
+    assert sorted(page.stem for page in tmp_path.iterdir()) == sorted([*PUBLIC_MODULES, "returned"])
+    assert ".Decision()\n" in (tmp_path / "returned.rst").read_text()
     assert ".. autoclass:: ActorSystem\n" in (tmp_path / "actorkit.rst").read_text()
 
 
