@@ -90,15 +90,18 @@ def _entered(changes: dict[str, str | None]) -> Generator[None]:
     decision = here.decision
     if decision is None:
         outer = ambient.get()
-        token = ambient.set(with_values(outer, _merged(outer.context, changes)))
+        inner = with_values(outer, _merged(outer.context, changes))
+        token = ambient.set(inner)
         try:
             yield
         finally:
             try:
                 ambient.reset(token)
             except ValueError:
-                # Frameworks may enter and leave a generator's block in different copies of the context variables.
-                ambient.set(outer)
+                # A generator's block may be left in a copy of the context variables, or in an unrelated task that
+                # happens to finalize it.
+                if ambient.get() is inner:
+                    ambient.set(outer)
         return
     before, decision.nested_context = decision.nested_context, _merged(decision.context_values(), changes)
     try:

@@ -95,6 +95,7 @@ def shard_of(stream: str, shards: int) -> ShardId:
     return ShardId(int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big") % shards)
 
 
+_ODD_DIGITS: Final = tuple("13579bdf")
 LINK_BYTES: Final = 12
 LINK_MARK: Final = b"\xa1l\xc4\x0c"
 """The bytes before the link in an encoded ``Origin``: the field's name and length."""
@@ -148,6 +149,11 @@ class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     @property
     def context(self) -> dict[str, str]:
         return {} if self.origin is None else self.origin.context
+
+    @property
+    def is_sampled(self) -> bool:
+        """True if ``trace_parent`` has the sampled flag, which is the lowest bit of its last digit."""
+        return self.trace_parent.endswith(_ODD_DIGITS)
 
 
 NO_TRACE: Final = Trace()

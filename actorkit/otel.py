@@ -8,8 +8,9 @@ spans.
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 from msgspec.structs import replace
@@ -28,7 +29,17 @@ try:
     from opentelemetry import context as otel_context
     from opentelemetry import trace as otel_trace
     from opentelemetry.context import Context
-    from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider, get_current_span
+    from opentelemetry.trace import (
+        Link,
+        NonRecordingSpan,
+        Span,
+        SpanContext,
+        SpanKind,
+        StatusCode,
+        TraceFlags,
+        TracerProvider,
+        get_current_span,
+    )
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError as error:
     raise ImportError("actorkit.otel needs OpenTelemetry. Run: pip install 'actorkit[otel]'") from error
@@ -38,9 +49,11 @@ __all__ = ["instrument", "uninstrument"]
 _TRACE_STATE_MAX_CHARS: Final = 512
 """W3C Trace Context asks for this much to be propagated. A longer ``tracestate`` loses its last entries."""
 _BATCH_SPANS_MAX: Final = 256
-_SAMPLED_DIGITS: Final = frozenset("13579bdf")
-"""The last digit of a ``traceparent`` whose sampled flag is set."""
 _W3C: Final = TraceContextTextMapPropagator()
+_NO_TRACE_ID: Final = 1
+"""Stands in for the ids of a run that has no trace, while it is replayed. It is never exported."""
+
+_step_span: Final[ContextVar[Span | None]] = ContextVar("actorkit_step_span", default=None)
 
 
 def instrument(
@@ -80,12 +93,12 @@ class _Tracer:
         self._root_ratio = root_ratio
         self._root_credit = 1.0 - root_ratio if root_ratio else 0.0
         self._link_after_us = link_after_us
-        self._captured: tuple[Span | None, Trace, Trace] = None, NO_TRACE, NO_TRACE
+        self._captured: tuple[SpanContext | None, Trace, Trace] = None, NO_TRACE, NO_TRACE
         """The last span and ambient trace, and their combination. One tuple, because other threads read it."""
 
     def capture(self) -> Trace:
         """Returns the trace of a call that is made here."""
-        span, outer = get_current_span(), ambient.get()
+        span, outer = get_current_span().get_span_context(), ambient.get()
         last_span, last_outer, trace = self._captured
         if span is not last_span or outer is not last_outer:
             trace = _within(outer, span)
@@ -96,7 +109,7 @@ class _Tracer:
         call, settles = decision.call, decision.settles
         trace = call.trace
         is_caused = settles is not None or call.driver is not None
-        if not is_caused and trace.trace_parent and trace.trace_parent[-1] not in _SAMPLED_DIGITS:
+        if not is_caused and trace.trace_parent and not trace.is_sampled:
             return None
         is_reminder = settles is not None and settles.name is not None
         is_late = is_reminder or (is_caused and self._is_late(trace, decision.time_us))
@@ -111,24 +124,32 @@ class _Tracer:
             kind, attributes["actorkit.kind"] = SpanKind.CONSUMER, "reminder" if is_reminder else "message"
             attributes["actorkit.sender"] = settles.sender
         span = self._start(f"{call.pid.type}.{call.handler.name}", kind, trace, attributes, is_late=is_late)
-        decision.onward = _within(trace, span)
+        decision.onward = _within(trace, span.get_span_context())
         if not trace.trace_parent:
             call.trace = decision.onward
         return _CommandSpan(self._tracer, span) if span.is_recording() else None
 
+    def enter_workflow(self, trace: Trace, is_replaying: Callable[[], bool]) -> None:
+        parent = get_current_span(_context_of(trace)).get_span_context()
+        otel_context.attach(otel_trace.set_span_in_context(_WorkflowParent(parent, is_replaying), Context()))
+
     @contextmanager
     def step(self, run: str, name: str, attempt: int, trace: Trace, now_us: int) -> Generator[None]:
         is_late = self._is_late(trace, now_us)
-        if not self._is_wanted(trace, is_late=is_late, may_be_root=True):
-            # The step's task has inherited the span of whichever caller happened to wake the run.
-            with _attached(_context_of(trace)):
-                yield
-            return
-        attributes = {"actorkit.kind": "step", "actorkit.run": run, "actorkit.attempt": attempt}
-        span = self._start(f"step {name}", SpanKind.INTERNAL, trace, attributes, is_late=is_late)
+        if self._is_wanted(trace, is_late=is_late, may_be_root=True):
+            attributes: dict[str, str | int] = {
+                "actorkit.kind": "step",
+                "actorkit.run": run,
+                "actorkit.attempt": attempt,
+            }
+            span = self._start(f"step {name}", SpanKind.INTERNAL, trace, attributes, is_late=is_late)
+        else:
+            span = get_current_span(_context_of(trace))
+        # The task has inherited the span of whichever caller woke the run. It ends here, so nothing is detached.
+        otel_context.attach(otel_trace.set_span_in_context(span, Context()))
+        _step_span.set(span)
         try:
-            with _attached(otel_trace.set_span_in_context(span, Context())):
-                yield
+            yield
         except BaseException as error:
             _end(span, error)
             raise
@@ -142,9 +163,9 @@ class _Tracer:
                 metadata = decode_metadata(record.metadata)
             except UNDECODABLE:
                 continue
-            if metadata.trace_parent[-1:] in _SAMPLED_DIGITS:
-                trace = Trace(trace_parent=metadata.trace_parent, origin=metadata.origin)
-                attributes = {
+            trace = Trace(trace_parent=metadata.trace_parent, origin=metadata.origin)
+            if trace.is_sampled:
+                attributes: dict[str, str | int] = {
                     "actorkit.kind": "projection",
                     "actorkit.event": record.type,
                     "actorkit.event_id": f"{record.stream}/{record.sequence}",
@@ -159,8 +180,11 @@ class _Tracer:
 
     @contextmanager
     def detached(self) -> Generator[None]:
-        with _attached(Context()):
+        token = otel_context.attach(Context())
+        try:
             yield
+        finally:
+            otel_context.detach(token)
 
     def _is_late(self, trace: Trace, now_us: int) -> bool:
         origin = trace.origin
@@ -168,7 +192,7 @@ class _Tracer:
 
     def _is_wanted(self, trace: Trace, *, is_late: bool, may_be_root: bool) -> bool:
         """True if the sampler is to be asked for a span."""
-        is_sampled = trace.trace_parent[-1:] in _SAMPLED_DIGITS
+        is_sampled = trace.is_sampled
         if trace.trace_parent and not is_late:
             return is_sampled
         if is_sampled or not may_be_root:
@@ -187,6 +211,24 @@ class _Tracer:
             parent, links = Context(), [Link(cause)]
         values = {f"actorkit.context.{key}": value for key, value in trace.context.items()}
         return self._tracer.start_span(name, parent, kind, {**attributes, **values}, links)
+
+
+class _WorkflowParent(NonRecordingSpan):
+    """The current span of a workflow function. It is unsampled during a replay, so the function's own spans are
+    dropped by a parent-based sampler."""
+
+    def __init__(self, parent: SpanContext, is_replaying: Callable[[], bool]) -> None:
+        super().__init__(parent)
+        self._is_replaying = is_replaying
+        ids = parent.trace_id or _NO_TRACE_ID, parent.span_id or _NO_TRACE_ID
+        self._unsampled = SpanContext(*ids, is_remote=True, trace_flags=TraceFlags(0), trace_state=parent.trace_state)
+
+    def get_span_context(self) -> SpanContext:
+        # ``Run.step`` runs a closure with the function's context variables, and so with this span.
+        step = _step_span.get()
+        if step is not None:
+            return step.get_span_context()
+        return self._unsampled if self._is_replaying() else super().get_span_context()
 
 
 class _CommandSpan:
@@ -241,15 +283,6 @@ def _end(span: Span, error: BaseException | None) -> None:
     span.end()
 
 
-@contextmanager
-def _attached(context: Context) -> Generator[None]:
-    token = otel_context.attach(context)
-    try:
-        yield
-    finally:
-        otel_context.detach(token)
-
-
 def _context_of(trace: Trace) -> Context:
     """Returns a context in which the trace's span is current. A malformed ``traceparent`` gives an empty one."""
     carrier = {"traceparent": trace.trace_parent}
@@ -258,9 +291,8 @@ def _context_of(trace: Trace) -> Context:
     return _W3C.extract(carrier, Context())
 
 
-def _within(trace: Trace, span: Span) -> Trace:
+def _within(trace: Trace, context: SpanContext) -> Trace:
     """Returns the trace with the span as its parent, or unchanged if the span is invalid."""
-    context = span.get_span_context()
     if not context.is_valid:
         return trace
     origin, state = trace.origin, context.trace_state.to_header() if context.trace_state else ""

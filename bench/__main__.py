@@ -49,6 +49,7 @@ BENCHMARKS = (
     "read_model_size",
     "read_model_overload",
     "roster",
+    "tracing",
 )
 
 

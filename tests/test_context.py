@@ -1,9 +1,14 @@
 """`actorkit.context`: who made a call, stored with its events and passed on to everything that it causes."""
 
 import asyncio
+import contextlib
+import contextvars
 import json
+import os
+import sys
 import uuid
 from datetime import timedelta
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -29,6 +34,7 @@ from actorkit import (
 from actorkit.cli.main import main
 from actorkit.persistence.records import decode_metadata
 from actorkit.projection.events import cause_of
+from tests.compatibility.history import unpack_release
 
 ANN = {"user": "ann", "request": "r-1"}
 BOB = {"user": "bob"}
@@ -282,6 +288,56 @@ def test_history_shows_the_context(tmp_path):
     assert "context user='ann\\x1b[2J'" in shown
     listed = CliRunner().invoke(main, ["history", "CtxBook/a", "--json", "--journal", url]).stdout
     assert json.loads(listed)["context"] == {"user": "ann\x1b[2J"}
+
+
+def test_finalizing_an_abandoned_block_does_not_change_the_context_of_another_task():
+    def stream():
+        with context(**ANN), context(part=1):
+            yield
+
+    abandoned = stream()
+    contextvars.Context().run(next, abandoned)
+    with context(**BOB):
+        abandoned.close()
+        assert current_context() == BOB
+
+
+async def test_the_synchronous_client_and_a_followed_event_have_the_context(tmp_path):
+    url = f"sqlite:///{tmp_path}/j.db"
+
+    def call():
+        with actorkit.Client(url) as client:
+            with context(**ANN):
+                client(client.get(CtxBook, "a").note("inside"))
+            client(client.get(CtxBook, "a").note("outside"))
+
+    async with ActorSystem(url, shards=2) as system:
+        await asyncio.to_thread(call)
+        assert await notes(system, "a", 2) == {"inside": ANN, "outside": {}}
+        async with contextlib.aclosing(system.events(CtxBook, "a", after=0)) as events:
+            assert (await anext(events)).context == ANN
+
+
+@pytest.mark.slow
+async def test_7f5fd7a_handles_calls_and_opens_a_journal_with_context(tmp_path):
+    released, url = unpack_release("7f5fd7a", tmp_path / "7f5fd7a"), f"sqlite:///{tmp_path}/j.db"
+    program = Path(__file__).with_name("context_program.py")
+
+    async def start(role, tree):
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
+        pipe = asyncio.subprocess.PIPE
+        command = sys.executable, "-P", program, role, url
+        return await asyncio.create_subprocess_exec(*command, env=environment, stdin=pipe, stdout=pipe)
+
+    ours = Path(actorkit.__file__).parents[1]
+    assert (await (await start("prepare", ours)).communicate())[0] == b"prepared\n"
+    old = await start("serve", released)
+    try:
+        assert await old.stdout.readline() == b"serving\n"
+        assert (await (await start("finish", ours)).communicate())[0] == b"7\n"
+    finally:
+        await old.communicate(b"\n")
+    assert old.returncode == 0
 
 
 def test_blocks_nest_and_values_become_text():

@@ -1,6 +1,7 @@
 """`actorkit.otel` with the real SDK."""
 
 import asyncio
+import gc
 import subprocess
 import sys
 from datetime import timedelta
@@ -129,6 +130,37 @@ async def otel_approve(run: Run) -> str:
     await run.get(OtelTill, "bank").pay(5)
     await run.wait(OtelGo)
     return await otel_charge()
+
+
+own_tracer = otel.NoOpTracer()
+
+
+async def otel_fetch() -> None:
+    with own_tracer.start_as_current_span("fetch"):
+        pass
+
+
+@workflow
+async def otel_own_spans(run: Run) -> None:
+    with own_tracer.start_as_current_span("before"):
+        await otel_charge()
+    await run.wait(OtelGo)
+    with own_tracer.start_as_current_span("after"):
+        pass
+    await run.step("closure", otel_fetch)
+
+
+@step
+async def otel_forever() -> None:
+    attempts.append(1)
+    await asyncio.Event().wait()
+
+
+@workflow
+async def otel_interrupted(run: Run) -> None:
+    await otel_charge()
+    with own_tracer.start_as_current_span("waiting"):
+        await otel_forever()
 
 
 class Spans:
@@ -264,6 +296,47 @@ async def test_a_replay_makes_no_spans_and_a_late_step_links_to_the_start(spans,
     assert sorted(span.name for span in spans.all) == ["commit", "otel_approve.signal", "step otel_charge"]
     late = await spans.one("step otel_charge")
     assert (late.parent, [link.context.span_id for link in late.links]) == (None, [start.context.span_id])
+
+
+@pytest.mark.parametrize("root_ratio", [0, 1])
+async def test_a_replay_drops_the_spans_that_the_workflow_function_makes(spans, tmp_path, monkeypatch, root_ratio):
+    monkeypatch.setitem(globals(), "own_tracer", spans.provider.get_tracer("own"))
+    instrument(spans.provider, root_ratio=root_ratio)
+    url = f"sqlite:///{tmp_path}/j.db"
+    async with ActorSystem(url, shards=2) as system:
+        await system.get(otel_own_spans, "a").start()
+
+        async def waits():
+            return (await system.get(otel_own_spans, "a").status()).phase == "waiting"
+
+        await until(waits)
+    async with ActorSystem(url) as system:
+        await system.get(otel_own_spans, "a").signal(OtelGo())
+        await system.get(otel_own_spans, "a").result()
+    start = ["otel_own_spans.start"] * root_ratio
+    assert spans.path(await spans.one("step otel_charge")) == [*start, "before", "step otel_charge"]
+    assert [spans.path(span) for span in spans.named("before")] == [[*start, "before"]]
+    assert spans.path(await spans.one("after")) == [*start, "after"]
+    assert spans.path(await spans.one("fetch")) == [*start, *["step closure"] * root_ratio, "fetch"]
+
+
+async def test_a_step_that_a_restart_interrupts_has_a_span_for_each_attempt(spans, tmp_path, monkeypatch, caplog):
+    monkeypatch.setitem(globals(), "own_tracer", spans.provider.get_tracer("own"))
+    for count in (1, 2):
+        async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2) as system:
+            if count == 1:
+                await system.get(otel_interrupted, "a").start()
+
+            async def is_running(count=count):
+                return len(attempts) == count
+
+            await until(is_running)
+    gc.collect()
+    tries = spans.named("step otel_forever")
+    assert [span.attributes["actorkit.cancelled"] for span in tries] == [True, True]
+    assert {spans.path(span)[0] for span in tries} == {"otel_interrupted.start"}
+    assert len(spans.named("step otel_charge")) == 1
+    assert [record for record in caplog.records if record.name.startswith("opentelemetry")] == []
 
 
 async def test_a_rejection_is_no_error_and_a_defect_is_one(spans, node):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
@@ -38,8 +38,12 @@ class Tracer(Protocol):
         """Starts the span of a ``Decision``; ``None`` if it is not sampled."""
         ...
 
+    def enter_workflow(self, trace: Trace, is_replaying: Callable[[], bool]) -> None:
+        """Sets the parent of the spans that a workflow function makes itself. Called with its context variables."""
+        ...
+
     def step(self, run: str, name: str, attempt: int, trace: Trace, now_us: int) -> AbstractContextManager[None]:
-        """Returns the span of one attempt of a step function."""
+        """Returns the span of one attempt of a step function. The attempt has a task of its own."""
         ...
 
     def projection(self, name: str, records: Sequence[Any]) -> BatchSpans:

@@ -92,7 +92,8 @@ def _title(node: TraceNode, outer: Mapping[str, str]) -> str:
 
 
 def _event(event: TraceEvent) -> str:
-    fields = _named(cast("dict[str, Any]", event.fields)) if type(event.fields) is dict else str(event.fields)
+    values: object = event.fields
+    fields = _named(cast("dict[str, Any]", values)) if isinstance(values, dict) else str(values)
     cut = fields if len(fields) <= _FIELDS_MAX_CHARS else f"{fields[:_FIELDS_MAX_CHARS]}..."
     return f"{event.version} {event.name}({cut})"
 

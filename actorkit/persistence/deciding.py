@@ -141,7 +141,7 @@ class Decision(msgspec.Struct, eq=False):
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
         origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))
-        return Trace(trace.correlation or cause, cause, trace.trace_parent, origin)
+        return Trace(self.call.trace.correlation or cause, cause, trace.trace_parent, origin)
 
     def stored(self, call: object) -> tuple[str, bytes]:
         """The stream that a call of the handler's goes to, and the call as it is stored."""

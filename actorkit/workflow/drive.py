@@ -82,6 +82,7 @@ class Drive:
         self._hears_after = _NEVER
         """The number of outcomes after which the body is told signals, whatever may have begun before."""
         self._extended_at = 0
+        self._has_history = False
         self._suspects: set[object] = set()
         """Places in the code that may be on the way out of a defect. No step begins until that is known."""
         self._checked: set[object] = set()
@@ -170,6 +171,7 @@ class Drive:
         self._saver.resume(situation)
         self._signals.update(situation.signals)
         self._extended_at = situation.extended_at
+        self._has_history = situation.version > situation.began_at
         # With a negative number it would commit before it can be told anything: so its body never runs.
         cancel = self._signals.cancel if not situation.told and self._hears_after < 0 else None
 
@@ -197,7 +199,11 @@ class Drive:
         self._saver.key_salt = f"+{began.seed}" if began.salted else ""
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
-        execution = Execution(self._stream, began.now_us, rules=rules, trace=trace)
+
+        def is_replaying() -> bool:
+            return is_trial or (self._has_history and not self.is_live)
+
+        execution = Execution(self._stream, began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
         try:
             body = workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
         except TypeError as error:

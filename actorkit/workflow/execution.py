@@ -25,7 +25,8 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from actorkit.call_context import ambient
+from actorkit._util.spans import tracing
+from actorkit.call_context import ambient, capture
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call
@@ -122,7 +123,15 @@ class Again(BaseException):
 class Execution(Follower):
     """One body: begun once, then told one outcome after the other."""
 
-    def __init__(self, name: str, now_us: int, *, rules: int = RULES, trace: Trace = NO_TRACE) -> None:
+    def __init__(
+        self,
+        name: str,
+        now_us: int,
+        *,
+        rules: int = RULES,
+        trace: Trace = NO_TRACE,
+        is_replaying: Callable[[], bool] = lambda: True,
+    ) -> None:
         """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
         self.name = name
         self.rules = rules
@@ -176,6 +185,8 @@ class Execution(Follower):
         self._trace = trace
         self._context = Context()
         self._context.run(ambient.set, trace)
+        if tracing.tracer is not None:
+            self._context.run(tracing.tracer.enter_workflow, trace, is_replaying)
         self._main: asyncio.Task[Any] | None = None
 
     # ------------------------------------------------------------------------------------------------- what it is told
@@ -331,9 +342,12 @@ class Execution(Follower):
         number = self._counts[name] = self._counts.get(name, 0) + 1
         step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.rests_on)
         step.asked_at, step.committed = self.told, self.committed
-        trace = work.trace if isinstance(work, Call) else ambient.get()
+        trace = work.trace if isinstance(work, Call) else capture.trace()
         # A call may have been made outside of the function, where the context is that of another caller.
         step.trace = trace if trace.correlation == self._trace.correlation else self._trace
+        if step.trace.trace_parent != self._trace.trace_parent and not step.trace.is_sampled:
+            # A replay is not sampled, but the steps that it leaves open are.
+            step.trace = msgspec.structs.replace(step.trace, trace_parent=self._trace.trace_parent)
         step.future.add_done_callback(partial(self._awaited, step), context=self._context)
         self.open[name, number] = step
         self._asked.append(step)

@@ -43,6 +43,7 @@ PUBLIC_MODULES = (
     "actorkit.log_writer",
     "actorkit.logs",
     "actorkit.operations",
+    "actorkit.otel",
     "actorkit.problems",
     "actorkit.projection",
     "actorkit.readmodel",
