@@ -38,6 +38,8 @@ BENCHMARKS = (
     "workflows",
     "sleeping_runs",
     "waiting_runs",
+    "limits",
+    "schedules",
     "tables",
     "rebuild",
     "http_reserve",

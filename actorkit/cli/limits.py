@@ -25,9 +25,10 @@ __all__ = ["limits"]
 @as_json
 @journal_option
 def limits(name: str | None, key: str | None, limit: int, as_json: bool, journal: str) -> None:
-    """List concurrency and rate limits, or show who holds and who waits at the limit NAME.
+    """List concurrency and rate limits.
 
-    This reads the journal, so no node has to be running. A limit appears once a run has used it.
+    With a NAME, show who holds that limit's permits and who waits. This reads the journal, so no node has to be
+    running. A limit appears once a run has used it.
     """
     if name is None and key is not None:
         raise click.UsageError("--key needs the name of a limit, as in `actorkit limits gpu --key acme`.")

@@ -13,7 +13,7 @@ from actorkit.limits.tickets import GATE_TYPE, signal_name
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.execution import Execution
+from actorkit.workflow.execution import Execution, current_execution
 from actorkit.workflow.work import Step, Wait, scopes
 
 __all__ = ["Permit"]
@@ -132,7 +132,7 @@ class Permit:
 
     def _close(self) -> bool:
         """End the block. False: the run is only leaving memory, and keeps its ticket."""
-        if self._execution.is_closed:
+        if self._execution.is_closed or current_execution() is not self._execution:
             return False
         scopes.set(self._outer)
         return True

@@ -341,12 +341,12 @@ class Dispatcher:
             job.timer = services.loop.call_later(services.settings.retry_first_s, self._start_again, job)
             return
         is_command = step.is_command
-        key = self._key_of(step) if is_command else None
+        key = self._key_of(step) if is_command and not step.is_idempotent else None
         deadline_s = asked.deadline_s or services.settings.call_deadline_s
         call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s, step.trace)
         if is_command:
             call.driver = self._driver
-            if job.failed or self._dropped or step.asked_at < self.surely_new:
+            if key is not None and (job.failed or self._dropped or step.asked_at < self.surely_new):
                 call.attempt = 2
         services.region.begin(call).add_done_callback(partial(self._answered, job))
 

@@ -4,9 +4,11 @@ import asyncio
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from actorkit import Limit, Rule, step
 from actorkit.limits import read_limit
+from actorkit.testing.simulation.faults import swarm
 
 NAME = "lim-gpu"
 
@@ -55,3 +57,13 @@ async def lim_use(name: str, seconds: float, key: str = "", stops_in_s: float = 
 async def counts(system):
     status = await read_limit(system.store, NAME)
     return status.holding, status.waiting
+
+
+def faults(seed, duration_s=12.0):
+    """Generated faults for three nodes. Clocks jump by seconds, since rates and ticks wait out a backward jump."""
+    plan = swarm(seed, ["node-1", "node-2", "node-3"], duration_s=duration_s)
+    scaled = [
+        replace(fault, intensity=0.5 + (fault.intensity - 0.5) / 300) if fault.kind == "wall_jump" else fault
+        for fault in plan.faults
+    ]
+    return replace(plan, faults=tuple(scaled))

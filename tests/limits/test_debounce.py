@@ -71,6 +71,17 @@ async def test_a_burst_survives_an_outage_and_waits_for_its_workflow(actor_syste
     assert [text for text, _ in ran] == ["a"]
 
 
+async def test_a_burst_continues_across_a_release_and_runs_the_new_version(actor_system, monkeypatch):
+    system = await actor_system()
+    id = await later(system, "doc", text="a")
+    monkeypatch.setattr(deb_index, "version", 2)
+    system = await restarted(actor_system, system)
+    assert await later(system, "doc", text="b") == id
+    await asyncio.sleep(60)
+    (began,) = await system.store.read_stream(f"deb_index/{id}", after=0, limit=1)
+    assert deb_index.runs.entity_type.codec.decode(began.type, began.version, began.payload).version == 2
+
+
 class DebEdited(Event):
     pass
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from datetime import timedelta
 from itertools import pairwise
 
 import pytest
@@ -11,6 +12,7 @@ from actorkit import Limit, Rejected, Rule, Run, RunCancelled, step, workflow
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits import gate, list_limits, read_limit
 from actorkit.persistence.records import decode_metadata
+from actorkit.testing import killed_everywhere, replayed_everywhere, to
 from actorkit.workflow.execution import Execution
 from actorkit.workflow.history import RunHistory
 from actorkit.workflow.stored import stored_state
@@ -87,6 +89,62 @@ async def test_the_rate_of_a_key_holds_while_runs_queue_for_the_total(actor_syst
     runs = [await start(system, "long", 100, "other"), *[await start(system, f"r{n}", 0, "a") for n in range(4)]]
     await finish(system, runs)
     assert [round(b - a) for a, b in pairwise(usage.times[1:])] == [10, 10, 10]
+
+
+async def test_a_high_rate_is_reached_although_reminders_come_late(actor_system, monkeypatch):
+    remind = gate.Gate.remind
+    monkeypatch.setattr(
+        gate.Gate, "remind", lambda self, *args, after: remind(self, *args, after=after + timedelta(milliseconds=20))
+    )
+    declare(Rule(per_second=500))
+    system = await actor_system()
+    await asyncio.gather(*(system.get(lim_job, str(n))(0) for n in range(101)))
+    assert 0.2 <= usage.times[-1] - usage.times[0] < 0.23
+
+
+async def test_requests_of_the_same_instant_keep_their_order(actor_system):
+    system = await actor_system()
+    await system.get(lim_fan_out, "f")(12)
+    assert usage.order == [str(n) for n in range(12)]
+
+
+outer = Limit("lim-outer", each_key=Rule(at_once=1))
+
+
+@workflow
+async def lim_nested(run: Run) -> None:
+    async with outer(run, key=run.id):
+        for _ in range(3):
+            async with gpu(run):
+                await lim_use(run.id, 1)
+
+
+async def test_nested_and_repeated_limits_add_no_delay(actor_system):
+    system = await actor_system()
+    await system.get(lim_nested, "n")()
+    assert usage.times == pytest.approx([0, 1, 2], abs=0.05)
+    await finish(system, [])
+    assert (await read_limit(system.store, outer.name)).holding == 0
+
+
+@pytest.mark.slow
+def test_a_run_under_limits_replays_alike_and_survives_a_crash_at_every_point():
+    async def all_permits_are_back(system):
+        await asyncio.sleep(2)
+        assert await counts(system) == (0, 0)
+
+    killed_everywhere(to(lim_fan_out, "f").start(2), check=all_permits_are_back)
+    replayed_everywhere(to(lim_fan_out, "f").start(2))
+
+
+async def test_a_permit_is_freed_if_its_run_ends_without_a_notice_as_on_7f5fd7a(actor_system, monkeypatch):
+    system = await actor_system()
+    runs = [await start(system, "r0", 10_000), await start(system, "r1")]
+    await asyncio.sleep(5)
+    monkeypatch.setattr(RunHistory, "_wake_watchers", lambda _: None)
+    await runs[0].terminate()
+    async with asyncio.timeout(700):
+        await finish(system, runs[1:])
 
 
 async def test_an_outage_saves_up_no_more_than_the_burst(actor_system):

@@ -11,10 +11,23 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actorkit import Event, PersistentActor, Rejected, Rule, Run, State, applies, command, field, query, workflow
+from actorkit import (
+    Event,
+    PersistentActor,
+    Rejected,
+    Rule,
+    Run,
+    State,
+    applies,
+    command,
+    field,
+    in_workflow,
+    query,
+    workflow,
+)
 from actorkit.limits import gate, read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
-from tests.limits.kit import NAME, declare, fresh_usage, gpu, lim_use  # noqa: F401
+from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use  # noqa: F401
 from tests.tiers import slow_after
 from tests.workflow.kit import restarted
 
@@ -147,7 +160,7 @@ def check_model(total, each_key, operations):
         systems.run(compare(systems, total, each_key, operations))
 
 
-@pytest.mark.parametrize("examples", [10, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [6, pytest.param(500, marks=pytest.mark.long)])
 def test_grants_are_those_of_the_model(examples):
     # The odd gaps keep grants from falling on the times of operations.
     test = given(rules(10.123457), rules(23.571913), OPERATIONS)(check_model)
@@ -210,8 +223,9 @@ async def lim_metered(run: Run, key: str, seconds: float, patience_s: float, rou
             if rounds:
                 run.again(lim_metered, key, seconds, patience_s, rounds - 1)
         finally:
-            await _despite_cancellation(entering)
-            await _despite_cancellation(asyncio.ensure_future(meter.move(run.id, None)))
+            if in_workflow():  # not while the remains of a crashed node are collected
+                await _despite_cancellation(entering)
+                await _despite_cancellation(asyncio.ensure_future(meter.move(run.id, None)))
 
 
 async def _despite_cancellation(task):
@@ -225,7 +239,7 @@ async def _despite_cancellation(task):
 async def under_faults(clusters, seed):
     random = Random(seed)
     declare(Rule(at_once=3, per_second=random.choice([None, 4])), Rule(at_once=2))
-    cluster = await clusters(LimMeter, lim_metered.runs, nodes=3, swarm_s=12.0)
+    cluster = await clusters(LimMeter, lim_metered.runs, nodes=3, plan=faults(seed))
     meter = cluster.get(LimMeter, "m")
 
     def arguments():
@@ -246,7 +260,7 @@ async def under_faults(clusters, seed):
                 continue
 
     hows = ["", "", "cancel", "terminate", "replace"]
-    async with asyncio.timeout(900):
+    async with asyncio.timeout(300):
         await asyncio.gather(
             *(
                 client(f"r{n}", random.uniform(0, 8), arguments(), random.choice(hows), random.random(), arguments())

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from actorkit import Cron, Event, PersistentActor, Run, Schedule, State, applies, command, field, query, workflow
 from actorkit.testing import ActorSystems, SimulatedClusters
+from tests.limits.kit import faults
 from tests.schedules.test_schedule import after_midnight, now
 from tests.tiers import slow_after
 from tests.workflow.kit import restarted
@@ -148,7 +149,7 @@ async def sched_logged(run: Run, tick: datetime, log: str, label: str = "begin",
 
 
 async def lines_once_there_are(cluster, log, count):
-    async with asyncio.timeout(7200):
+    async with asyncio.timeout(300):
         while len(lines := await cluster.surely(cluster.get(SchedLog, log).lines)) < count:
             await asyncio.sleep(1)
     return lines
@@ -160,7 +161,7 @@ async def under_faults(clusters):
         "queue": Cron("*/2 * * * * *", overlap="queue", catch_up=1000).runs(sched_logged, "queue", lasts_s=1),
         "skip": Cron("* * * * * *").runs(sched_logged, "skip", lasts_s=1.5),
     }
-    cluster = await clusters(SchedLog, sched_logged.runs, nodes=3, swarm_s=12.0, schedules=every)
+    cluster = await clusters(SchedLog, sched_logged.runs, nodes=3, plan=faults(clusters.seed), schedules=every)
     await cluster.heal()
     for name in every:
         before = len(await cluster.surely(cluster.get(SchedLog, name).lines))

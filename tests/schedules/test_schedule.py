@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from actorkit import Cron, Rejected, Run, Schedule, step, workflow, workflow_named
+from actorkit import Cron, Rejected, Run, Schedule, context, step, workflow, workflow_named
+from actorkit.persistence.records import decode_metadata
 from actorkit.schedules import list_schedules, read_schedule
 from tests.workflow.kit import restarted
 
@@ -82,16 +83,12 @@ async def test_each_tick_starts_a_run_named_after_it(actor_system):
     ],
 )
 async def test_overlap_policies(actor_system, overlap, expected):
-    await hourly(actor_system, lasts_s=2.5 * HOUR, overlap=overlap)
+    system, _ = await hourly(actor_system, lasts_s=2.5 * HOUR, overlap=overlap)
     await asyncio.sleep(4 * HOUR)
     assert starts() == expected
     if overlap == "cancel":
         assert log[:3] == [("start", "01:00"), ("cancelled", "01:00"), ("start", "02:00")]
-    assert await list_refused(actor_system) == []
-
-
-async def list_refused(actor_system):
-    return await actor_system._systems[-1].store.read_refused(after=0, limit=10)
+    assert await system.store.read_refused(after=0, limit=1) == []
 
 
 @pytest.mark.parametrize(
@@ -148,6 +145,71 @@ async def test_a_triggered_run_waits_for_the_previous_run(actor_system):
     assert len(log) == 1
     await asyncio.sleep(300)
     assert len(log) == 2
+
+
+async def test_a_triggered_run_counts_for_the_overlap_of_the_next_tick(actor_system):
+    _, schedule = await hourly(actor_system, lasts_s=1.5 * HOUR)
+    await schedule.trigger()
+    await asyncio.sleep(2 * HOUR)
+    assert starts() == ["00:00", "02:00"]
+
+
+@workflow
+async def sched_rounds(run: Run, tick: datetime, left: int, *, commits: bool = False) -> None:
+    if commits:
+        run.commit()
+    await sched_note(str(left), tick)
+    await asyncio.sleep(0.75 * HOUR)
+    if left:
+        run.again(sched_rounds, tick, left - 1, commits=commits)
+
+
+@pytest.mark.parametrize(("overlap", "next_tick"), [("skip", "03:00"), ("cancel", "02:00")])
+async def test_a_run_that_begins_again_or_cannot_be_cancelled_is_not_overlapped(actor_system, overlap, next_tick):
+    await after_midnight()
+    system = await actor_system()
+    await system.get(Schedule, "s").set(Cron("@hourly", overlap=overlap).runs(sched_rounds, 1, commits=True))
+    await asyncio.sleep(3.1 * HOUR)
+    assert log == [("1", "01:00"), ("0", "01:00"), ("1", next_tick)]
+    assert await system.store.read_refused(after=0, limit=1) == []
+
+
+async def test_a_schedule_that_is_removed_and_set_again_does_not_overlap_its_last_run(actor_system):
+    _, schedule = await hourly(actor_system, lasts_s=1.5 * HOUR)
+    await asyncio.sleep(HOUR)
+    await schedule.set(None)
+    await schedule.set(Cron("@hourly").runs(sched_job))
+    await asyncio.sleep(2 * HOUR)
+    assert starts() == ["01:00", "03:00"]
+
+
+async def test_runs_do_not_inherit_the_context_of_whoever_set_the_schedule(actor_system):
+    with context(user="ann"):
+        system, schedule = await hourly(actor_system)
+    await asyncio.sleep(HOUR)
+    (began,) = await system.store.read_stream((await schedule.status()).last_run, after=0, limit=1)
+    assert not decode_metadata(began.metadata).context
+
+
+async def test_a_rejected_run_and_a_reused_run_id_do_not_stop_the_schedule(actor_system):
+    system, _ = await hourly(actor_system, lasts_s=600)
+    first, second = (system.get(sched_job, f"s@{now():%Y-%m-%d}T0{hour}:00:00Z") for hour in (1, 2))
+    await second(now(), "by hand")
+    await asyncio.sleep(HOUR)
+    await first.cancel()
+    await asyncio.sleep(60)
+    await first.replace(now(), "by hand")
+    await asyncio.sleep(2 * HOUR)
+    assert [tick for what, tick in log if what == "start"] == ["01:00", "03:00"]
+
+
+@pytest.mark.parametrize(("catch_up", "expected"), [(0, ["10:00"]), (1, ["09:00", "10:00"])])
+async def test_a_machine_that_wakes_from_suspension_catches_up_as_after_an_outage(actor_system, catch_up, expected):
+    await hourly(actor_system, catch_up=catch_up, overlap="allow")
+    await asyncio.sleep(HOUR / 4)
+    actor_system.clock.jump(8.25 * HOUR)
+    await asyncio.sleep(1.5 * HOUR)
+    assert starts() == expected
 
 
 async def test_setting_the_same_plan_again_changes_nothing(actor_system):

@@ -1,0 +1,190 @@
+"""Schedules and limits on SQLite and PostgreSQL: the command line, kill -9, and nodes of 7f5fd7a."""
+
+import asyncio
+import json
+import os
+import sys
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from actorkit import ActorSystem, Cron, Debounce, Limit, Rule, Run, Schedule, workflow
+from actorkit.cli.main import main
+from actorkit.limits import read_limit
+from actorkit.schedules import read_schedule
+from tests.cli.processes import ACTORKIT, started
+from tests.compatibility.history import unpack_release
+from tests.schedules.old_node import sched_shared
+
+pytestmark = pytest.mark.timeout(240)
+
+one = Limit("sched-one", total=Rule(at_once=1), each_key=Rule(per_second=100, burst=5))
+YEARLY = Cron("0 0 1 1 *", "Europe/Berlin")
+
+
+@workflow
+async def sched_limited(run: Run, tick: datetime, key: str = "") -> None:
+    async with one(run, key=key):
+        if key == "broken":
+            raise KeyError("\x1b[31m")
+        await run.wait(bool)
+
+
+EVERY_SECOND = {"second": Cron("* * * * * *", overlap="allow", catch_up=1000).runs(sched_limited)}
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+def url(request, tmp_path):
+    if request.param == "sqlite":
+        return f"sqlite:///{tmp_path}/journal.db"
+    server = request.getfixturevalue("postgres")
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+async def until(condition):
+    async with asyncio.timeout(120):
+        while not (found := await condition()):
+            await asyncio.sleep(0.05)
+    return found
+
+
+async def cli(url, command, *arguments, status=0):
+    environment = {"ACTORKIT_JOURNAL": url, "COLUMNS": "200"}
+    done = await asyncio.to_thread(CliRunner().invoke, main, [command, *arguments], env=environment)
+    assert done.exit_code == status, done.output
+    return done.output
+
+
+async def limit_has(system, holding, waiting):
+    status = await read_limit(system.store, one.name)
+    return status is not None and (status.holding, status.waiting) == (holding, waiting)
+
+
+async def test_an_operator_manages_schedules_and_sees_a_held_run_in_both_listings(url):
+    async with ActorSystem(url, shards=4, schedules={"yearly": YEARLY.runs(sched_limited, "broken")}) as system:
+        await system.get(Schedule, "[b]old\x1b").set(YEARLY.runs(sched_shared))
+        await until(system.get(Schedule, "declared:yearly").status)
+        assert "nightly" in await cli(url, "schedules", "pause", "yearly", "nightly", status=1)
+        assert "declared in code" in await cli(url, "schedules", "remove", "yearly", status=1)
+        await cli(url, "schedules", "pause", "yearly", "[b]old\x1b")
+        await cli(url, "schedules", "resume", "[b]old\x1b")
+        run = (await cli(url, "schedules", "trigger", "declared:yearly")).split()[-1]
+
+        async def is_held():
+            return (await read_schedule(system.store, "declared:yearly")).last_run_phase == "held"
+
+        await until(is_held)
+        await system.get(sched_limited, "next").start(datetime.now(UTC), "acme")
+        await until(lambda: limit_has(system, 1, 1))
+
+    listed = json.loads(await cli(url, "schedules", "--json"))
+    assert [(each["id"], each["paused"]) for each in listed] == [("[b]old\x1b", False), ("declared:yearly", True)]
+    assert len(json.loads(await cli(url, "schedules", "--workflow", "sched_shared", "--json"))) == 1
+    (limit,) = json.loads(await cli(url, "limits", "--json"))
+    assert [each["run"] for each in limit["holders"] + limit["waiters"]] == [run, "sched_limited/next"]
+    assert json.loads(await cli(url, "limits", one.name, "--key", "acme", "--json"))["holding"] == 0
+    assert "gpu" in await cli(url, "limits", "gpu", status=1)
+    for command in (["schedules"], ["limits"], ["limits", one.name]):
+        output = await cli(url, *command)
+        assert f"{run} is held" in output
+        assert "\x1b" not in output
+    assert "sched_limited/next" in output
+
+
+async def tick_times(store):
+    ids = [
+        stream.rpartition("@")[2]
+        for stream in await store.streams("sched_limited", after="", limit=1000)
+        if "@" in stream
+    ]
+    return [datetime.fromisoformat(id) for id in ids]
+
+
+async def has_ticks_after(store, time):
+    return [each for each in await tick_times(store) if each > time]
+
+
+@pytest.mark.slow
+async def test_ticks_and_permits_survive_kill_9(url, tmp_path):
+    node = [*ACTORKIT, "node", __name__, "--journal", url, "--shards", "4", "--log-level", "error"]
+    async with ActorSystem(url, shards=4, owns=False) as client:
+        for _ in range(2):
+            with started([*node, "--schedules", f"{__name__}:EVERY_SECOND"], tmp_path) as process:
+                await until(partial(has_ticks_after, client.store, datetime.now(UTC)))
+                process.kill()
+    async with ActorSystem(url) as system:
+        await until(partial(has_ticks_after, system.store, datetime.now(UTC)))
+        await system.get(Schedule, "declared:second").pause()
+        count = (await system.get(Schedule, "declared:second").status()).started
+        for left in reversed(range(count)):
+            await until(partial(limit_has, system, 1, left))
+            (holder,) = (await read_limit(system.store, one.name)).holders
+            await system.get(sched_limited, holder.run.partition("/")[2]).signal(True)
+        await until(lambda: limit_has(system, 0, 0))
+        ticks = await tick_times(system.store)
+        assert (len(ticks), {b - a for a, b in pairwise(ticks)}) == (count, {timedelta(seconds=1)})
+
+
+@asynccontextmanager
+async def old_node(release, url):
+    program, pipe = Path(__file__).with_name("old_node.py"), asyncio.subprocess.PIPE
+    environment = {**os.environ, "PYTHONPATH": str(release)}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, program, url, stdin=pipe, stdout=pipe, cwd=release, env=environment
+    )
+    try:
+        assert await process.stdout.readline() == b"ready\n"
+        yield
+    finally:
+        process.stdin.close()
+        await process.wait()
+    assert process.returncode == 0
+
+
+@pytest.mark.parametrize(
+    "url",
+    [pytest.param("sqlite", marks=pytest.mark.slow), pytest.param("postgresql", marks=pytest.mark.long)],
+    indirect=True,
+)
+async def test_what_lands_on_a_node_of_7f5fd7a_waits_and_is_not_lost(url, tmp_path):
+    release = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+    async with old_node(release, url):
+        pass
+    ids, plan = [f"s{n}" for n in range(8)], Cron("* * * * * *", overlap="allow", catch_up=1000).runs(sched_shared)
+    async with ActorSystem(url, schedules={"declared": plan}) as system:
+        runs = [system.get(sched_limited, id) for id in ids]
+        for id, run in zip(ids, runs, strict=True):
+            await system.get(Schedule, id).set(plan)
+            await run.start(datetime.now(UTC))
+        await until(lambda: limit_has(system, 1, 7))
+        for run in runs:
+            await run.signal(True)
+        later = Debounce(sched_shared, quiet=timedelta(seconds=3))
+        debounced = [await later(system, id, datetime.now(UTC)) for id in ids]
+        async with old_node(release, url):
+            failed = system.courier.failed
+            owners = {shard.owner for shard in await system.shards()}
+            assert len(owners) == 2
+
+            async def has_met_the_old_node():
+                return system.courier.failed > failed
+
+            await until(has_met_the_old_node)
+        gone = datetime.now(UTC)
+        await asyncio.gather(*(run.result() for run in runs))
+
+        async def is_complete():
+            streams = await system.store.streams("sched_shared", after="", limit=10_000)
+            for id in [*ids, "declared:declared"]:
+                ticks = [datetime.fromisoformat(each[-20:]) for each in streams if f"/{id}@" in each]
+                if not ticks or ticks[-1] < gone or {b - a for a, b in pairwise(ticks)} != {timedelta(seconds=1)}:
+                    return False
+            return {f"sched_shared/{id}" for id in debounced} <= set(streams)
+
+        await until(is_complete)
+        assert await system.store.read_refused(after=0, limit=1) == []
