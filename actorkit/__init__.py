@@ -1,15 +1,10 @@
-"""actorkit: durable actors for Python.
+"""actorkit: virtual actors, event sourcing and durable workflows for asyncio, on SQLite or PostgreSQL.
 
-A line of this list imports only from lines below it, and siblings (``|``) never from each other::
+Start with `ActorSystem`. Define entities with `PersistentActor`, `State` and `Event`, and workflows with `workflow` and
+`step`. `actorkit.projection` builds SQL tables from events, and `actorkit.testing` is the testing kit.
 
-    testing                      (nothing in actorkit imports it)
-    cli → node → operations → clustering → config
-    workflow | projection
-    sharding | projection | readmodel
-    cluster
-    persistence | remoting
-    actor | wire | journal
-    errors problems ids clock deadlines tracing logs
+The packages form layers, and each imports only those below it. `.importlinter` lists and enforces them, and
+`docs/explanation/architecture.md` explains them.
 """
 
 from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]

@@ -1,9 +1,9 @@
-"""Structured logs: one line is one event with fields, and every line of a handler says whose it is.
+"""Structured logging with structlog. Lines written in a handler carry the entity, the command and the trace.
 
-An entity handles one call at a time, without waiting: ``here`` says which, on each thread. A plain actor may wait, so
-its fields are a context variable, ``current``, which follows it through its awaits and never reaches another actor's
-lines. ``configure`` installs the processor that reads both; applications with a structlog set-up of their own add
-``add_context`` to their processors.
+Call `configure` to set up logging. If you configure structlog yourself, add `add_context` to your processors.
+
+An entity handles one call at a time without awaiting, so the thread-local `here` identifies it. A plain actor may
+await, so its fields are in the context variable `current`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = ["InProgress", "add_context", "configure", "current", "drain", "here",
 
 
 class InProgress(Protocol):
-    """An entity's decision, as those know it who find it by their thread."""
+    """The call that an entity is handling on this thread. For actorkit's own use."""
 
     made: list[Any]
     """The calls that its handler has made."""
@@ -39,7 +39,7 @@ class InProgress(Protocol):
         ...
 
     def log_fields(self) -> Mapping[str, str]:
-        """``entity``, ``command`` and ``trace``, asked for when a line is written; empty ones are left out."""
+        """Returns the non-empty log fields `entity`, `command` and `trace`."""
         ...
 
 
@@ -59,7 +59,7 @@ current: Final[ContextVar[Mapping[str, str] | None]] = ContextVar("actorkit_log_
 
 
 def add_context(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A structlog processor: adds the fields of the entity or actor that runs; what the line says itself is kept."""
+    """A structlog processor that adds the fields of the running entity or actor to `line`, without overwriting any."""
     decision = here.decision
     fields = current.get() if decision is None else decision.log_fields()
     for name, value in (fields or {}).items():
@@ -69,11 +69,17 @@ def add_context(_logger: Any, _method: str, line: MutableMapping[str, Any]) -> M
 
 
 def configure(*, json: bool = False, level: int | str = logging.INFO, stream: TextIO | None = None) -> None:
-    """Sets structlog up for the process: one JSON object a line, or columns for people.
+    """Configures structlog for the whole process.
 
-    ``level`` is a number of ``logging`` or its name; lines below it cost next to nothing. ``stream`` defaults to
-    stderr. Nothing waits for whoever reads it: up to 10,000 lines wait for a thread that writes them, and what finds no
-    room is lost. Raises ``ValueError`` on an unknown level.
+    Logging never blocks. Up to 10,000 lines wait for a writer thread, and further lines are dropped.
+
+    Args:
+        json: Write one JSON object per line, instead of columns for people.
+        level: The lowest level to write, as a number or name from `logging`.
+        stream: The destination. Defaults to stderr.
+
+    Raises:
+        ValueError: The level is unknown.
     """
     threshold = logging.getLevelNamesMapping().get(level.upper()) if isinstance(level, str) else level
     if threshold is None:
@@ -182,11 +188,11 @@ def _writer(stream: TextIO) -> TextIO:
 
 
 def drain() -> None:
-    """Waits for a second at most until all lines are written: for a process that ends without cleaning up."""
+    """Waits up to one second until all log lines are written. Call it before an abrupt exit such as `os._exit`."""
     for writer in _writers.values():
         writer.drain()
 
 
 def logger(**fields: str) -> Any:
-    """A structlog logger bound to fields; it follows whatever ``configure`` says when a line is written."""
+    """Returns a structlog logger that is bound to `fields`. It follows later calls to `configure`."""
     return structlog.get_logger(**fields)

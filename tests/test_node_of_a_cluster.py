@@ -164,6 +164,6 @@ async def test_a_call_that_its_owner_does_not_know_says_at_which_node(tmp_path: 
 
     job = ActorSystem(f"sqlite:///{tmp_path}/a.db", name="job", owns=False, entities=(Twice,))
     async with two(tmp_path), job:
-        with pytest.raises(Unavailable, match=r"the program of node n\d has 2 classes .* of the name 'twice'"):
+        with pytest.raises(Unavailable, match=r"node n\d has 2 entity classes named 'twice'"):
             await job.get(Twice, "p").put(1)
     del Other

@@ -14,14 +14,14 @@ __all__ = ["Clock", "Randomness", "SystemClock", "SystemRandomness"]
 
 
 class Clock(Protocol):
-    """A source of the time."""
+    """A source of time. Pass your own to `ActorSystem(clock=...)` in tests."""
 
     def wall_us(self) -> int:
-        """Microseconds since 1970-01-01 UTC. May jump; used for the times of events, never for a decision on safety."""
+        """Returns microseconds since 1970 UTC. The value may jump, so it is used only to timestamp events."""
         ...
 
     def lease_s(self) -> float:
-        """Seconds on a clock that never goes back and that counts suspend time. Only its rate is trusted."""
+        """Returns seconds on a monotonic clock that includes suspend time. Only its rate is relied on."""
         ...
 
 
@@ -29,11 +29,11 @@ class Randomness(Protocol):
     """A source of random numbers."""
 
     def token(self, size_bytes: int) -> bytes:
-        """Unpredictable bytes, for ids and secrets."""
+        """Returns `size_bytes` unpredictable bytes, for ids and secrets."""
         ...
 
     def uniform(self) -> float:
-        """A number in [0, 1), for jitter."""
+        """Returns a number in [0, 1), for jitter."""
         ...
 
 
@@ -53,7 +53,7 @@ class SystemClock:
 
 
 class SystemRandomness:
-    """The operating system's random source, read in blocks: each read of it lets go of the interpreter's lock."""
+    """The operating system's random source. It is read in blocks, because each read releases the GIL."""
 
     def __init__(self) -> None:
         self._block = b""

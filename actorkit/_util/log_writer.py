@@ -20,7 +20,11 @@ _AT_EXIT_S: Final = 1.0
 
 
 class LogWriter:
-    """Takes lines as a file does, and never blocks or fails."""
+    """A file-like object that writes log lines on a thread, so that `write` never blocks or raises.
+
+    Args:
+        stream: The stream that receives the lines.
+    """
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -37,7 +41,7 @@ class LogWriter:
         self._writing = False
 
     def write(self, text: str) -> None:
-        """Hands over some lines."""
+        """Queues `text` for writing. The text is dropped if the queue is full."""
         with self._changed:
             if len(self._waiting) >= _WAITING_MAX:
                 self._lost += 1
@@ -52,7 +56,7 @@ class LogWriter:
         """Does nothing: lines are written as soon as they can be."""
 
     def drain(self, within_s: float = _AT_EXIT_S) -> None:
-        """Waits until everything is written, but no longer than that: for a process that is about to end."""
+        """Waits up to `within_s` seconds until all lines are written. Call it before the process exits."""
         with self._changed:
             self._changed.wait_for(lambda: not self._waiting and not self._writing, within_s)
 

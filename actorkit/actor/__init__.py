@@ -1,4 +1,7 @@
-"""Plain actors, in memory: their mailboxes, supervision, watch, stash and timers. Entities use nothing of it."""
+"""Plain in-memory actors, with mailboxes, supervision, timers and a stash. They are not durable.
+
+Subclass `Actor`, and start it with `ActorSystem.spawn`. Entities do not use this package.
+"""
 
 from actorkit.actor.actor import Actor, ActorContext, Signal, Terminated
 from actorkit.actor.dead_letters import DeadLetter, DeadLetters, Reason

@@ -20,25 +20,26 @@ N = TypeVar("N")
 
 
 class Signal:
-    """A notice of the runtime. Signals overtake messages, so they are no messages."""
+    """A notification from the runtime to an actor. Signals are handled before any waiting message."""
 
     __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Terminated(Signal):
-    """A watched actor has stopped: it will handle nothing any more. Sent once per watch, also if it had stopped before.
+    """The signal that a watched actor has stopped.
 
-    Not sent for a restart, and not after ``unwatch``.
+    It is sent once per watch, even if the actor had stopped earlier. It is not sent for a restart or after `unwatch`.
     """
 
     ref: ActorRef[Any]
+    """The actor that has stopped."""
     error: Exception | None = None
-    """The failure because of which it was stopped; None if it was asked to."""
+    """The exception that stopped the actor, or `None` if it was asked to stop."""
 
 
 class Actor(Generic[M]):
-    """An object that handles one message at a time, and that nobody else touches.
+    """The base class of plain actors: in-memory objects that handle one message at a time.
 
     ::
 
@@ -50,51 +51,62 @@ class Actor(Generic[M]):
                 self.total += message
                 return self.total
 
-    Every method below may be plain or ``async``, and the mailbox waits until it ends. A plain one holds up the whole
-    loop, so it must be quick. Messages of one sender arrive in the order they were sent, each at most once.
+    Each hook may be a plain `def` or `async`, and the next message waits until it returns. A plain `def` blocks the
+    event loop, so keep it short. Messages from one sender arrive in order, each at most once.
 
-    All methods of one actor run in one task, and share its ``contextvars`` context.
+    All methods of one actor run in one task, and share its `contextvars` context.
     """
 
     supervision: ClassVar[SupervisionStrategy] = SupervisionStrategy()
-    """The treatment of failures of this actor's *children*."""
+    """The strategy for failures of this actor's *children*."""
 
     context: ActorContext
-    """The actor's surroundings. Set after ``__init__`` and before ``started``."""
+    """The actor's access to the runtime. It is set after `__init__` and before `started`."""
 
     def started(self) -> Awaitable[None] | None:
-        """Runs before the first message of this instance. Failing is supervised."""
+        """Runs before this instance handles its first message. An exception goes to the parent's supervision
+        strategy."""
         return None
 
     def receive(self, message: M) -> object:
-        """Handle one message. What it returns answers an ``ask``; of awaitables, only a coroutine is awaited.
+        """Handles one message.
 
-        Raising ``Rejected`` refuses: the asker gets it as it is, and the actor goes on. Any other exception is a
-        failure: the asker gets ``HandlerFailed``, and the parent's supervision decides.
+        Args:
+            message: The message.
+
+        Returns:
+            The reply, if the message came from `ask`. A coroutine is awaited; other awaitables are not.
+
+        Raises:
+            Rejected: Raise it to reject the message. The caller of `ask` receives it, and the actor continues.
+            Exception: Any other exception is a failure. The caller gets `HandlerFailed`, and the parent's supervision
+                strategy decides what happens next.
         """
         raise NotImplementedError(f"{type(self).__qualname__} has no receive method. Define receive(self, message).")
 
     def signal(self, signal: Signal) -> Awaitable[None] | None:
-        """System notices, such as ``Terminated``. They go before all waiting messages."""
+        """Handles a `signal` from the runtime, such as `Terminated`. Signals come before waiting messages."""
         return None
 
     def stopped(self) -> Awaitable[None] | None:
-        """Runs when this instance is over, be it stopped or to be replaced after a failure, and its children are, too.
+        """Runs after this instance and its children have stopped, including before a restart.
 
-        Here it lets go of what it took in ``started``. Raising is logged and changes nothing.
+        Release the resources that `started` acquired here. An exception is logged and otherwise ignored.
         """
         return None
 
 
 class ActorContext(ABC):
-    """Surroundings of an actor: what it may do beyond handling its message. For use from within the actor only."""
+    """An actor's access to its children, timers and stash. Use it only from within the actor."""
 
     path: ActorPath
+    """The actor's path in the supervision tree."""
     self_ref: ActorRef[Any]
+    """A reference to this actor."""
     parent: ActorRef[Any]
-    """The actor's supervisor. A top-level actor has the guardian, which does nothing else."""
+    """The actor's supervisor. For a top-level actor this is the runtime's guardian."""
     timers: Timers
-    """End with the instance."""
+    """The actor's timers. They are cancelled when the instance stops or restarts."""
     clock: Clock
     randomness: Randomness
     log: Any
@@ -103,44 +115,63 @@ class ActorContext(ABC):
     @property
     @abstractmethod
     def children(self) -> Sequence[ActorRef[Any]]:
-        """The living children, oldest first."""
+        """The running children, oldest first."""
 
     @abstractmethod
     def spawn(
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
-        """Start a child. ``factory`` makes its instance, soon and again at each restart, not within this call.
+        """Starts a child actor.
 
-        ``mailbox`` bounds its messages (None: ``ActorSettings.mailbox_max``). Messages may be sent at once. Raises
-        ``ConfigurationError`` on a name that is taken or malformed, or if this actor is stopping.
+        Args:
+            factory: Creates the instance, shortly after this call and again at each restart.
+            name: The child's name, unique among its siblings. Generated if omitted.
+            mailbox: The capacity of its mailbox. Defaults to `ActorSettings.mailbox_max`.
+
+        Returns:
+            A reference that accepts messages at once.
+
+        Raises:
+            ConfigurationError: The name is taken or invalid, or this actor is stopping.
         """
 
     @abstractmethod
     def stop(self, ref: ActorRef[Any] | None = None) -> None:
-        """Stop a child, or this actor itself (None): after the message being handled, before all waiting ones.
+        """Stops an actor after its current message. Its waiting messages become dead letters.
 
-        Raises ``ConfigurationError`` for any other actor; a child that has stopped already is ignored.
+        Args:
+            ref: A child, or `None` for this actor. A child that has already stopped is ignored.
+
+        Raises:
+            ConfigurationError: `ref` is neither this actor nor one of its children.
         """
 
     @abstractmethod
     def watch(self, ref: ActorRef[Any]) -> None:
-        """Be told by ``signal(Terminated(ref))`` when that actor stops, or soon, if it has stopped.
+        """Requests the signal `Terminated` for when an actor stops, or at once if it has stopped.
 
-        The watch outlives a restart, except that of the own children, which end with it.
+        The watch survives a restart of this actor, unless it is on one of its own children.
+
+        Args:
+            ref: The actor to watch.
         """
 
     @abstractmethod
     def unwatch(self, ref: ActorRef[Any]) -> None:
-        """Stops watching an actor, even if it has stopped and the notice is on its way."""
+        """Stops watching `ref`, and discards a `Terminated` signal that is already on its way."""
 
     @abstractmethod
     def stash(self) -> None:
-        """Put the current message aside, with its ask, until ``unstash_all``. What the handler returns is ignored.
+        """Sets the current message aside until `unstash_all`. The handler's return value is ignored.
 
-        Its deadline goes on running, and then counts as not executed: so stash before doing anything. Raises
-        ``StashFull``, to be let pass, and ``RuntimeError`` outside of the handling of a message.
+        The deadline of an `ask` keeps running. If it expires, the caller is told that the message was not executed, so
+        stash before you cause any effect.
+
+        Raises:
+            StashFull: The stash is full. Let this error propagate.
+            RuntimeError: No message is being handled.
         """
 
     @abstractmethod
     def unstash_all(self) -> None:
-        """Handle everything put aside next, in its order of arrival and before what is waiting in the mailbox."""
+        """Moves all stashed messages to the front of the mailbox, in their order of arrival."""

@@ -12,7 +12,7 @@ __all__ = ["DeadLetter", "DeadLetters", "Reason"]
 
 
 class Reason(Enum):
-    """Reasons why a message reached nobody."""
+    """The reason why a message was not delivered."""
 
     STOPPED = "stopped"
     """The receiver stopped before it could handle the message."""
@@ -23,7 +23,13 @@ class Reason(Enum):
 
 
 class DeadLetter(NamedTuple):
-    """One message that reached nobody."""
+    """A message to a plain actor that was not delivered.
+
+    Attributes:
+        path: The receiver's path.
+        message: The message.
+        reason: Why it was not delivered.
+    """
 
     path: str
     message: Any
@@ -31,7 +37,12 @@ class DeadLetter(NamedTuple):
 
 
 class DeadLetters:
-    """Counts for ever, keeps the newest ``kept``. Asks are not among them: their asker is told."""
+    """Counts undelivered messages and keeps the newest. A failed `ask` is not included, because its caller gets an
+    error.
+
+    Args:
+        kept: The number of dead letters to keep.
+    """
 
     def __init__(self, kept: int) -> None:
         self._newest: deque[DeadLetter] = deque(maxlen=kept)
@@ -40,16 +51,23 @@ class DeadLetters:
 
     @property
     def counts(self) -> Mapping[Reason, int]:
-        """Numbers since the start, by reason; a reason that never occurred counts 0."""
+        """The number of dead letters since the start, by reason."""
         return MappingProxyType(self._counts)
 
     @property
     def newest(self) -> Sequence[DeadLetter]:
-        """The newest ones, oldest first."""
+        """The most recent dead letters, oldest first."""
         return tuple(self._newest)
 
     def subscribe(self, subscriber: Callable[[DeadLetter], None]) -> Callable[[], None]:
-        """Call ``subscriber`` with every dead letter from now on; it must be quick and not raise. Returns the undo."""
+        """Registers a callback for new dead letters.
+
+        Args:
+            subscriber: Called with each dead letter. It must be quick and must not raise.
+
+        Returns:
+            A function that ends the subscription.
+        """
         self._subscribers.append(subscriber)
 
         def unsubscribe() -> None:
@@ -59,7 +77,7 @@ class DeadLetters:
         return unsubscribe
 
     def record(self, path: str, message: object, reason: Reason) -> None:
-        """Count one and tell the subscribers. Their exceptions come out here."""
+        """Records an undelivered `message` to `path`, with its `reason`. Exceptions of subscribers propagate."""
         letter = DeadLetter(path, message, reason)
         self._counts[reason] += 1
         self._newest.append(letter)

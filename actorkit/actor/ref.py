@@ -21,14 +21,13 @@ M = TypeVar("M")
 
 
 class ActorRef(Generic[M]):
-    """The address of one actor, for the loop it runs on: elsewhere its methods raise ``RuntimeError``, and do nothing.
+    """A reference to one plain actor.
 
-    It stays valid over restarts.
+    It stays valid across restarts, but does not reach another actor that is later spawned under the same path. Use it
+    on the actor's event loop; elsewhere its methods raise `RuntimeError`.
 
-    An actor that is spawned later under the same path is another actor: references to the first one do not reach it.
-
-    Entities send to entities only: within a command or query of one, ``ask`` raises ``RuntimeError``. There, ``tell``
-    and ``send`` are deprecated, and deliver the message once the reply is durable.
+    In an entity's command or query, `ask` raises `RuntimeError`. `tell` and `send` are deprecated there, and deliver
+    the message once the reply is durable.
     """
 
     __slots__ = ("mailbox", "path")
@@ -42,9 +41,13 @@ class ActorRef(Generic[M]):
         self.mailbox = mailbox
 
     def tell(self, message: M) -> None:
-        """Put ``message`` into the mailbox: it arrives at most once, after what the same sender sent before.
+        """Sends a message without waiting. It arrives at most once, after earlier messages from the same sender.
 
-        Raises ``Overloaded`` if the mailbox is full. To a stopped actor it is a dead letter.
+        Args:
+            message: The message. If the actor has stopped, it becomes a dead letter.
+
+        Raises:
+            Overloaded: The mailbox is full.
         """
         if logs.here.decision is not None:
             tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
@@ -62,11 +65,17 @@ class ActorRef(Generic[M]):
             mailbox.bury(message, Reason.STOPPED)
 
     def send(self, message: M, *, deadline_s: float) -> Coroutine[Any, Any, None]:
-        """Sends like ``tell``, but waits up to ``deadline_s`` seconds for room, in the order of arrival.
+        """Sends a message like `tell`, but waits for room in the mailbox. Waiting senders are served in order.
 
-        Returns when the message stands in the mailbox. Raises ``Overloaded`` if there was no room in time or too many
-        wait for it, ``ActorStopped`` if the actor has stopped (then it is a dead letter, too): if it raises one of
-        these, the message was not and will not be handled. Cancelled, it may have got in.
+        After either error the message is never handled. After a cancellation it may have been delivered.
+
+        Args:
+            message: The message.
+            deadline_s: The longest wait, in seconds.
+
+        Raises:
+            Overloaded: There was no room in time, or too many senders are waiting.
+            ActorStopped: The actor has stopped. The message becomes a dead letter.
         """
         if logs.here.decision is not None:
             held: Coroutine[Any, Any, None] = tell_when_durable(logs.here.decision, self, message, Reason.MAILBOX_FULL)
@@ -74,12 +83,22 @@ class ActorRef(Generic[M]):
         return self.mailbox.put_in_line(message, deadline_s)
 
     def ask(self, message: M, *, deadline_s: float = 5.0) -> asyncio.Future[Any]:
-        """Send ``message``; the future ends with what ``receive`` returns, within ``deadline_s`` seconds + 100 ms.
+        """Sends a message and asks for a reply.
 
-        Or with one of: ``Rejected`` as the handler raised it; ``HandlerFailed``; ``Overloaded`` (the mailbox was full);
-        ``Unavailable`` (surely not executed: the actor has stopped, or the message was still waiting at the deadline);
-        ``OutcomeUnknown`` (its handler was still running at the deadline). Cancelling the future takes a waiting
-        message back, and leaves a running handler alone.
+        Args:
+            message: The message.
+            deadline_s: The time limit in seconds. The future completes at most 100 ms after it.
+
+        Returns:
+            A future for the value that `receive` returns. Cancelling it withdraws a waiting message, but does not
+            interrupt a running handler.
+
+        Raises:
+            Rejected: The handler raised it.
+            HandlerFailed: The handler raised another exception.
+            Overloaded: The mailbox is full.
+            Unavailable: The actor has stopped, or the message was still waiting at the deadline.
+            OutcomeUnknown: The handler was still running at the deadline.
         """
         if logs.here.decision is not None:
             raise _too_early(self.path)

@@ -30,7 +30,16 @@ _DEFAULTS: Final = ActorSettings()
 
 
 class ActorRuntime:
-    """One per process, or per simulated node. Make it while its loop runs: it belongs to that loop and thread."""
+    """Runs a tree of plain actors. Each `ActorSystem` has one, as `system.runtime`.
+
+    Create it while its event loop is running. It belongs to that loop and thread.
+
+    Args:
+        clock: The source of time.
+        randomness: The source of jitter.
+        settings: The limits for its actors.
+        name: The root of the actors' paths.
+    """
 
     def __init__(
         self, *, clock: Clock, randomness: Randomness, settings: ActorSettings = _DEFAULTS, name: str = "actorkit"
@@ -54,7 +63,14 @@ class ActorRuntime:
     def spawn(
         self, factory: Callable[[], Actor[N]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[N]:
-        """Start an actor at the top of the tree, as ``ActorContext.spawn`` starts a child."""
+        """Starts a top-level actor. `factory`, `name` and `mailbox` are as for `ActorContext.spawn`.
+
+        Returns:
+            A reference that accepts messages at once.
+
+        Raises:
+            ConfigurationError: The name is taken or invalid, or the runtime is stopping.
+        """
         check_loop(self._surroundings.loop, "an actor")
         if self._closing:
             raise ConfigurationError(f"{self.name} is stopping or has stopped, so it cannot spawn actors.")
@@ -70,20 +86,25 @@ class ActorRuntime:
         return self._guardian.spawn(factory, name, mailbox=mailbox)
 
     async def stop(self, ref: ActorRef[Any]) -> None:
-        """Stop an actor after the message it is handling, its children first; returns when it has stopped.
+        """Stops an actor after its current message, children first, and waits until it has stopped.
 
-        Awaited by that actor or one of its children it would wait for itself: use ``context.stop()`` there.
+        Inside that actor or its children this would deadlock. Use `context.stop()` there.
+
+        Args:
+            ref: The actor to stop.
         """
         check_loop(ref.mailbox.loop, ref.path)
         ref.mailbox.close()
         await asyncio.wait([ref.mailbox.ended])
 
     async def shutdown(self, deadline_s: float) -> None:
-        """Stop everything, children before parents, each after the message it is handling.
+        """Stops all actors, children before parents, each after its current message.
 
-        What has not stopped after ``deadline_s`` seconds is cancelled and logged; its running ask ends with
-        ``OutcomeUnknown``, and it has 0.1 s of grace, also for its ``stopped``. Asks that were waiting end with
-        ``Unavailable``. A second call waits for the same end.
+        Waiting asks fail with `Unavailable`. A second call waits for the same shutdown.
+
+        Args:
+            deadline_s: Seconds after which the remaining actors are cancelled and logged. Their running asks fail with
+                `OutcomeUnknown`, and they get another 0.1 s to run `stopped`.
         """
         self._closing = True
         guardian = self._guardian

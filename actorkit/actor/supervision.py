@@ -21,16 +21,16 @@ __all__ = ["Directive", "RestartHistory", "Ruling", "SupervisionStrategy", "by_t
 
 
 class Directive(Enum):
-    """Ways in which a parent may treat a failed child."""
+    """What a parent does with a child that has failed."""
 
     RESUME = "resume"
-    """Go on with the next message and the same instance, keeping its state."""
+    """Keep the instance and its state, and continue with the next message."""
     RESTART = "restart"
-    """Replace the instance by a fresh one. Reference, watchers and mailbox stay; children and timers do not."""
+    """Create a new instance. The reference, watchers and mailbox are kept; children and timers are not."""
     STOP = "stop"
-    """Stop it; its watchers are told, its mailbox becomes dead letters."""
+    """Stop the child. Its watchers are notified, and its waiting messages become dead letters."""
     ESCALATE = "escalate"
-    """Stop it, and let the parent itself fail with the same exception."""
+    """Stop the child, and fail the parent with the same exception."""
 
 
 Decider = Callable[[Exception], Directive]
@@ -43,7 +43,15 @@ def _restart(error: Exception) -> Directive:
 def by_type(
     directives: Mapping[type[Exception], Directive], *, otherwise: Directive = Directive.RESTART
 ) -> Callable[[Exception], Directive]:
-    """A decider: the directive of the nearest class among the exception's bases."""
+    """Creates a decider that chooses a directive by the exception's class.
+
+    Args:
+        directives: The directive for each exception class. The nearest base class wins.
+        otherwise: The directive for all other exceptions.
+
+    Returns:
+        A function for `SupervisionStrategy(decider=...)`.
+    """
     table = dict(directives)
 
     def decide(error: Exception) -> Directive:
@@ -54,22 +62,28 @@ def by_type(
 
 @dataclass(frozen=True, slots=True)
 class SupervisionStrategy:
-    """Restart with backoff, at most 10 times in 60 s, then stop. Raises ``ValueError`` on bounds that are none."""
+    """How a parent handles failed children. By default: restart with backoff, at most 10 times in 60 s, then stop.
+
+    Raises:
+        ValueError: A field is out of range.
+    """
 
     decider: Decider = _restart
+    """Chooses the directive for an exception. See `by_type`."""
 
     backoff_min_s: float = 0.1
-    """delay = min(backoff_max_s, backoff_min_s * 2 ** restarts in the window), then spread by the jitter."""
+    """The delay before the first restart. It doubles with each restart in the window."""
     backoff_max_s: float = 10.0
-    """The ten restarts of the defaults take 0.1 + 0.2 + … + 6.4 + 3 * 10 = 43 s, so that the budget can be reached."""
+    """The longest delay. With the defaults, ten restarts take 43 s and so fit in the window."""
     jitter: float = 0.2
-    """The delay is multiplied by a number drawn evenly from 1 ± jitter, so that many do not restart in step."""
+    """Each delay is multiplied by a random factor in 1 ± jitter, so that actors do not restart in step."""
 
     restarts_max: int = 10
+    """The maximum number of restarts within the window."""
     window_s: float = 60.0
     """The sliding window within which at most ``restarts_max`` restarts are allowed."""
     exhausted: Directive = Directive.STOP
-    """The directive when the budget is used up: STOP or ESCALATE."""
+    """The directive once `restarts_max` is exceeded: `STOP` or `ESCALATE`."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.backoff_min_s <= self.backoff_max_s:

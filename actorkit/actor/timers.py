@@ -40,7 +40,7 @@ class Timer:
 
 
 class Timers:
-    """The timers of one actor. At most ``limit`` at once."""
+    """The named timers of one plain actor, available as `self.context.timers`. They are not durable."""
 
     def __init__(
         self,
@@ -60,26 +60,41 @@ class Timers:
         self._closed = False
 
     def once(self, name: str, delay_s: float, message: Any) -> None:
-        """Deliver ``message`` after ``delay_s`` seconds; replaces the timer of that name, if there is one.
+        """Sends a message to this actor after a delay.
 
-        Raises ``Overloaded`` if the actor has as many timers as it may, ``ValueError`` on a negative delay.
+        Args:
+            name: The timer's name. An existing timer of that name is replaced.
+            delay_s: The delay in seconds.
+            message: The message.
+
+        Raises:
+            Overloaded: The actor has `ActorSettings.timers_max` timers.
+            ValueError: The delay is negative.
         """
         if delay_s < 0:
             raise ValueError(f"A timer's delay cannot be negative, but it is {delay_s}.")
         self._start(name, delay_s, None, message)
 
     def every(self, name: str, interval_s: float, message: Any) -> None:
-        """Deliver ``message`` every ``interval_s`` seconds, first after one interval; replaces the timer of that name.
+        """Sends a message to this actor at a fixed rate, starting after one interval.
 
-        Beats keep their rhythm. A beat is skipped while the previous one is still waiting in the mailbox. Raises
-        ``Overloaded`` if the actor has as many timers as it may, ``ValueError`` on an interval that is not positive.
+        A tick is skipped while the previous one is still in the mailbox.
+
+        Args:
+            name: The timer's name. An existing timer of that name is replaced.
+            interval_s: The interval in seconds.
+            message: The message.
+
+        Raises:
+            Overloaded: The actor has `ActorSettings.timers_max` timers.
+            ValueError: The interval is not positive.
         """
         if interval_s <= 0:
             raise ValueError(f"A timer's interval must be positive, but it is {interval_s}.")
         self._start(name, interval_s, interval_s, message)
 
     def cancel(self, name: str) -> None:
-        """End the timer of that name, if there is one."""
+        """Cancels the timer called `name`, if there is one."""
         timer = self._active.pop(name, None)
         if timer is None:
             return
@@ -89,16 +104,16 @@ class Timers:
             self._withdraw(timer)
 
     def is_active(self, name: str) -> bool:
-        """Tell whether the timer of that name may still deliver."""
+        """Returns whether the timer called `name` may still deliver a message."""
         return name in self._active
 
     def cancel_all(self) -> None:
-        """End all of them."""
+        """Cancels all timers."""
         for name in tuple(self._active):
             self.cancel(name)
 
     def close(self) -> None:
-        """End all of them; none can be set any more. For the runtime."""
+        """Cancels all timers and prevents new ones. The runtime calls this."""
         self._closed = True
         self.cancel_all()
 

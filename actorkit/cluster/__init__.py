@@ -1,7 +1,6 @@
-"""Membership: every process that opens the same journal is in the cluster.
+"""Cluster membership. Every process that opens the same journal is a member.
 
-``Cluster`` is what the rest of actorkit uses. Behind it is ``Membership``, a core without I/O, which reads in the store
-who is there. docs/explanation/architecture.md tells how they fit together.
+Start reading at `Cluster`, which the rest of actorkit uses. `Membership` holds the protocol logic and does no I/O.
 """
 
 from actorkit.cluster.cluster import Cluster

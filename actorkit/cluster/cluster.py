@@ -51,7 +51,10 @@ class ShardOwner(Protocol):
 
 
 class Cluster:
-    """One node's view of its cluster. All methods are to be called on the loop that it was started on."""
+    """One node's view of its cluster. Applications use `ActorSystem.members` instead.
+
+    Call its methods on the event loop on which it was started.
+    """
 
     def __init__(
         self,
@@ -119,12 +122,12 @@ class Cluster:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """All that there are, this node among them, by name: a snapshot."""
+        """A snapshot of all members, including this node, sorted by name."""
         return self._core.members
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """The shards whose calls each other member has last said it takes, and since which epoch; by address."""
+        """For each other member's address, the shards that it last reported serving, with their first epochs."""
         return self._core.owned
 
     @property
@@ -134,12 +137,12 @@ class Cluster:
 
     @property
     def joining_state(self) -> str:
-        """The reason why joining waits, for people; empty once that is over."""
+        """What joining is waiting for, in words; empty once the node has joined."""
         return self._core.joining_state
 
     @property
     def owner(self) -> str:
-        """The name under which this life of the node owns shards; empty while it may own none."""
+        """The name under which this incarnation owns shards; empty while it may not own any."""
         return "" if self.myself.status is Status.JOINING else str(self.myself.node)
 
     @property
@@ -148,12 +151,13 @@ class Cluster:
         return self._said_why
 
     def valid(self) -> bool:
-        """True as long as nobody else can own what is owned here."""
+        """Returns whether this node's lease is valid, so that no other node can own its shards."""
         return self._clock.lease_s() < self._valid_until_s
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """Has ``changed`` called when ``members`` or ``owned`` may have changed, on the loop. It must not raise, nor
-        take long."""
+        """Registers `changed`, which is called when `members` or `owned` may have changed. It must be quick and not
+        raise.
+        """
         self._subscribers[changed] = None
 
     async def follow(self) -> AsyncIterator[tuple[Member, ...]]:
@@ -170,7 +174,7 @@ class Cluster:
     # --------------------------------------------------------------------------------------------------- its life
 
     def start(self, owner: ShardOwner) -> None:
-        """Begins to announce this node. The remoting has to be able to send."""
+        """Starts sending heartbeats on behalf of `owner`. Remoting must already be able to send."""
         self._owner = owner
         self._task = asyncio.get_running_loop().create_task(self._live(), name="actorkit.cluster")
         self._task.add_done_callback(self._ended)
@@ -188,7 +192,8 @@ class Cluster:
         self._tell()
 
     async def stop(self) -> None:
-        """Departs, unless the store does not answer in time: then the others find out by themselves."""
+        """Removes this node from the cluster. If the store does not respond in time, the node's lease expires
+        instead."""
         if self._task is None:
             return
         self._task.cancel()
@@ -204,22 +209,22 @@ class Cluster:
     # ----------------------------------------------------------------------------------------------------- inputs
 
     def connected(self, address: str) -> None:
-        """Notes that there is a connection to that address."""
+        """Records that there is a connection to `address`."""
         self._connected.add(address)
         self._core.connected(address)
         self._tell()
 
     def lost(self, address: str) -> None:
-        """Notes that the connection to an address broke, or none can be made."""
+        """Records that the connection to `address` broke or cannot be made."""
         self._connected.discard(address)
         self._core.lost(self._clock.lease_s(), address)
         self._tell()
 
     def expects(self, address: str) -> bool:
-        """True if a member is there. Else the store is asked at once, and whoever has just joined is connected to.
+        """Returns whether a member has this `address`. If not, it reads the store at once, to find a node that just
+        joined.
 
-        A process that has opened a copy of the journal reads these members there, and has their secret. Its calls would
-        be carried out here.
+        This keeps out a process that has opened a copy of the journal, and so knows the members and their secret.
         """
         # A record that this release cannot read may be anybody's.
         known = any(member.address in (address, "") for member in self._core.members)
@@ -228,11 +233,11 @@ class Cluster:
         return known
 
     def serves(self, shards: dict[int, int]) -> None:
-        """Announces the shards that take calls here, each with its first epoch, for members that were not told."""
+        """Includes the `shards` that this node serves, each with its first epoch, in its heartbeats."""
         self._core.serves(shards)
 
     def look(self) -> None:
-        """Asks the store at once: something there may have changed, or a lease is to be confirmed."""
+        """Reads the membership from the store at once, to notice a change or to confirm the lease."""
         self._core.look(self._clock.lease_s())
         self._wake.set()
 

@@ -13,32 +13,35 @@ __all__ = ["Member", "MemberChange", "Status", "changes"]
 
 
 class Status(IntEnum):
-    """The stage of a member's life. It only goes forward; the end is that the store has it no more."""
+    """The stage of a member's life cycle. It only moves forward."""
 
     JOINING = 0
-    """Does not reach all the others yet, and owns nothing."""
+    """The member cannot reach all other members yet, and owns no shards."""
     UP = 1
+    """The member is fully connected."""
     LEAVING = 2
-    """Gives away what it owns, and will stop."""
+    """The member is handing off its shards, and will stop."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """One life of one node."""
+    """One incarnation of a node in the cluster. A node that restarts is a new member."""
 
     node: NodeId
+    """The node's name and incarnation."""
     address: str
-    """The ``host:port`` at which others reach it. Empty: it has none, since nobody else can open its journal."""
+    """The `host:port` at which other nodes reach it; empty for a node with an in-memory journal."""
     status: Status = Status.JOINING
+    """Whether the member is joining, up or leaving."""
     owns: bool = True
-    """False: it owns no shards, and only asks."""
+    """Whether the member takes shards. If not, it only makes calls."""
     labels: dict[str, str] = {}
-    """Anything else that others want to know, such as its HTTP address."""
+    """The facts given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
     unreached: tuple[str, ...] = ()
-    """Members that are up and to which it has no connection."""
+    """The members that are up and that this member cannot reach."""
     number: int = 0
-    """Grows in the order of joining. Given by the store."""
+    """The member's position in the order of joining, assigned by the store."""
     reachable: bool = True
-    """False: the node that says this has no connection to it."""
+    """Whether the observing node has a connection to this member."""
     protocol: int = 1
     """The newest version of the wire protocol that the node supports."""
     client: bool = False

@@ -1,6 +1,6 @@
-"""A journal in this process's memory: for tests, simulations and first steps. Nothing survives the process.
+"""A journal in this process's memory, for tests and experiments. Nothing survives the process.
 
-It is also the shortest description of what a journal does; the conformance suite holds every backend to it.
+It is also the reference implementation of the store protocol.
 """
 
 from __future__ import annotations
@@ -107,10 +107,9 @@ class _Stream:
 
 
 class MemoryJournal:
-    """A whole ``Store`` in memory.
+    """A `Store` in memory.
 
-    It may be closed and opened again by the same process, which finds everything as it was: that is how a test
-    restarts a node.
+    It keeps its contents when it is closed and opened again, so a test can use it to restart a node.
     """
 
     removes_records = True

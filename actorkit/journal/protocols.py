@@ -1,23 +1,23 @@
-"""The duties of a journal store, for authors of backends and for everything that stands on one.
+"""The protocol that a journal store implements, for authors of stores.
 
-A store holds one **log per shard**. A record of the log is one event of one stream, or the outcome of one command that
-emitted nothing but must be remembered (a keyed refusal, a keyed no-op). Positions within a shard start at 1, are given
-in commit order and, where ``Capabilities.gapless_positions`` is set, have no holes. Events of a stream are numbered
-from 1 by ``sequence`` without holes; an outcome record takes a position but no sequence (it is 0).
+A store holds one **log per shard**. A record in the log is either one event of one stream, or the outcome of a command
+that emitted nothing but has an idempotency key. Positions in a shard start at 1 and follow commit order. They have no
+gaps if `Capabilities.gapless_positions` is set. The events of a stream are numbered from 1 by `sequence`, without gaps.
+An outcome record has a position, and the sequence 0.
 
-Beside the logs a store keeps what streams **owe**. An append may send messages to other streams and set reminders; both
-stay until an append of the receiver *settles* them, which deletes their row in the same atomic step: no row, no append.
-So each acts once, for as long as it can be delivered again (Helland, "Life beyond distributed transactions", 2007).
-The messages from one stream to another are a *lane*, delivered in order, and tried again as one. It is there for as
-long as it has messages.
+A store also holds the **outbox**. An append may send messages to other streams and set reminders. Each stays until an
+append of the receiver *settles* (acknowledges) it, which deletes its row in the same transaction. If the row is gone,
+the append fails. So each takes effect once, however often it is delivered (Helland, "Life beyond distributed
+transactions", 2007). The messages from one stream to another form a *lane*: an ordered channel that is retried as a
+whole, and exists while it has messages.
 
-A run of a workflow is a stream, too. What it does stands in its events; how far it is stands also in the **table of
-runs**, one row each, written by its appends: so runs are found by phase, step and age without reading any of them.
+A workflow run is a stream too. Its appends also maintain its row in the **table of runs**, so that runs can be found by
+phase, step and age without reading their events.
 
-Retention may remove records later. The holes that it leaves are listed: see ``actorkit.journal.removal``.
+Retention may remove records later, and lists the gaps that it leaves. See `actorkit.journal.removal`.
 
-Every append carries the shard's epoch and is refused inside the atomic step that would store it if the shard has
-another epoch by then (the fencing token of Kleppmann, "How to do distributed locking", 2016; Chubby's sequencers).
+Every append carries the shard's epoch. The transaction that would store the append rejects it if the epoch has changed
+(the fencing token of Kleppmann, "How to do distributed locking", 2016; Chubby's sequencers).
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ __all__ = [
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """The differences between engines. Code that stands on a journal asks here, never which engine it is."""
+    """The differences between stores. Check these instead of the store's class."""
 
     durable: bool
     """True if an acknowledged append survives the end of the process."""
@@ -104,9 +104,10 @@ class NewEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Sending(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message that an append owes to a stream: it is delivered until that stream's append settles it.
+    """A message in the outbox. It is redelivered until an append of the receiver settles it.
 
-    Its number is ``position of the append's last record << 12 | index in Append.sends``, so numbers of a lane grow.
+    Its number is `position of the append's last record << 12 | index in Append.sends`, so the numbers in a lane
+    increase.
     """
 
     target: str
@@ -126,49 +127,50 @@ class Reminder(NamedTuple):
 
 
 class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The message or reminder that an append handles, and whose row it deletes. No row, no append."""
+    """The message or reminder that an append acknowledges. The append deletes its row, and fails if there is none."""
 
     sender: str
     """The stream that has sent the message; for a reminder the appending stream itself."""
     number: int
-    """The message's number, or the reminder's ``at_us``: so one that was moved meanwhile stays."""
+    """The message's number, or the reminder's `at_us`, so that a rescheduled reminder is not deleted."""
     name: str | None = None
-    """The reminder's name; ``None``: it is a message."""
+    """The reminder's name, or `None` for a message."""
     refusal: bytes | None = None
-    """Set: the stream refuses the call, which is then kept with this text among the refused ones (``read_refused``)."""
+    """If set, the receiver rejected the call. The store keeps the call with this value, for `read_refused`."""
 
 
 class Lane(NamedTuple):
-    """Says when the messages from the appending stream to ``target`` are tried next. Where there are none, nothing.
+    """Sets the next delivery attempt for the messages from the appending stream to `target`, if there are any.
 
-    Given only by the owner of the sender's shard. Where all of a lane was handled, there is nothing to say.
+    Only the owner of the sender's shard sets it. A lane whose messages were all handled needs none.
     """
 
     target: str
     at_us: int
     tries: int
-    """The number of times that it was tried in vain."""
+    """The number of failed attempts."""
 
 
 class RunNote(NamedTuple):
-    """The row in the table of runs of the appending stream, which is a run of a workflow; in place of what it said
-    before."""
+    """The new row of the appending workflow run in the table of runs. It replaces the previous row."""
 
     phase: str
     """The run's phase: at most 256 characters, like ``step``."""
     active: bool
-    """True: whoever serves the shard has to go on with it. False: it waits to be woken, or has ended."""
+    """Whether the shard's owner must execute the run. False if the run is waiting or has finished."""
     step: str = ""
     """The step that it waits for, as ``Wallet.hold``."""
     tries: int = 0
-    """The number of times that the step was tried in vain."""
+    """The number of failed attempts of the step."""
     why: str = ""
-    """The reason why the run does not go on, for people; at most 4,096 characters."""
+    """Why the run is not progressing, in words; at most 4,096 characters."""
 
 
 class EventForm(NamedTuple):
-    """The form of the stored events of one name and version, in entities of one type; or what one of their methods
-    takes and gives: then its name has a dot before it, and the version is 0."""
+    """The schema of the stored events with one name and version, in one entity type.
+
+    It can also be the signature of a method. The name then starts with a dot, and the version is 0.
+    """
 
     type: str
     """The entity type."""
@@ -190,14 +192,14 @@ class StreamOrigin(NamedTuple):
 
 
 ANY: Final = -1
-"""``Append.expected`` of what is no decision of the stream, so that its sequence is not checked; without events."""
+"""The value of `Append.expected` that skips the sequence check. Only for appends without events."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The records that one command adds to one stream, and what it owes to others: stored entirely or not at all.
+    """The records, messages and reminders of one command on one stream. They are stored atomically.
 
-    Each event is a record. Without events an outcome or messages are one record together, which has no sequence.
-    Reminders, lanes, a settlement and a note of a run alone leave no record.
+    Each event is a record. Without events, an outcome and messages share one record that has no sequence. Reminders,
+    lanes, a settlement and a run's row create no record.
     """
 
     shard: int
@@ -216,26 +218,28 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     outcome: bytes | None = None
     """The outcome of the command; opaque to the store, kept with the last event or as a record of its own."""
     sends: tuple[Sending, ...] = ()
-    """Messages, at most 4,096. Each lane that begins with them is due at ``time_us``. One that has messages stays as it
-    is: where it waits after a failure, newer messages wait behind the older ones."""
+    """At most 4,096 messages. A new lane is due at `time_us`. An existing lane keeps its due time, so new messages wait
+    behind ones that are being retried.
+    """
     reminders: tuple[Reminder, ...] = ()
     """Set or deleted in this order, after the settlement: a reminder's own append may set it again."""
     settles: Settlement | None = None
-    """The message or reminder that the append handles. Of a message only the receiver's shard, which is the append's
-    own, is fenced."""
+    """The message or reminder that the append acknowledges. Only the receiver's shard is fenced, not the sender's."""
     lanes: tuple[Lane, ...] = ()
-    """The next tries of lanes, as the lanes are after all the rest of this append."""
+    """The next delivery attempts of lanes, applied after the rest of this append."""
     forms: tuple[EventForm, ...] = ()
-    """The forms of its events that may not be stored yet. One that is there already stays as it is."""
+    """The schemas of its events that may not be stored yet. A stored schema is not changed."""
     run: RunNote | None = None
-    """The stream's row in the table of runs from now on; ``None``: what it said before, if anything."""
+    """The stream's new row in the table of runs, or `None` to leave it unchanged."""
     origin: StreamOrigin | None = None
     """Only for a ``RemovalStore``, and only after ``use_feature``."""
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """Stored and durable. ``position`` is that of the append's last record in its shard's log, or the newest record's
-    there where the append has left none."""
+    """The append is stored and durable.
+
+    `position` is that of its last record, or the head of the shard's log if it created no record.
+    """
 
     position: int
     first_in_lanes: bool = False
@@ -243,29 +247,31 @@ class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Fenced(msgspec.Struct, frozen=True, gc=False):
-    """Surely not stored: the shard has another epoch by now."""
+    """The append was not stored, because the shard has another epoch."""
 
     epoch: int
 
 
 class Conflict(msgspec.Struct, frozen=True, gc=False):
-    """Surely not stored: the stream's sequence is not the expected one."""
+    """The append was not stored, because the stream's sequence is not the expected one."""
 
     sequence: int
 
 
 class Gone(msgspec.Struct, frozen=True, gc=False):
-    """Surely not stored: the message or reminder that it settles is not there (any more), so it was handled already."""
+    """The append was not stored, because the message or reminder that it settles was already handled."""
 
 
 class Refused(msgspec.Struct, frozen=True, gc=False):
-    """Surely not stored, and never will be: the append itself is not acceptable (too large)."""
+    """The append was not stored and never can be, for example because it is too large."""
 
     why: str
 
 
 AppendResult: TypeAlias = Appended | Fenced | Conflict | Gone | Refused | JournalCorrupt
-"""``JournalCorrupt`` (a value here, not raised): surely not stored, because what is stored contradicts itself there."""
+"""The result of one append. `JournalCorrupt` is returned here, not raised: the append was not stored, because the
+stored data is inconsistent.
+"""
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
@@ -293,10 +299,10 @@ microseconds."""
 
 
 class EventPage(msgspec.Struct, frozen=True, gc=False):
-    """Events of one stream that follow each other, as a replay needs them: column by column."""
+    """Consecutive events of one stream, in columns, for replay."""
 
     sequences: Sequence[int]
-    """Ascending."""
+    """The events' sequence numbers, ascending."""
     kinds: Sequence[tuple[str, int]]
     """Type and version of each event."""
     payloads: Sequence[bytes]
@@ -307,7 +313,7 @@ class EventPage(msgspec.Struct, frozen=True, gc=False):
 
     @classmethod
     def of(cls, events: Sequence[StoredEvent], *, more: bool = False) -> EventPage:
-        """The page of events that are at hand one by one."""
+        """Builds a page from `events`. `more` says whether further events may follow."""
         return cls(
             [event[0] for event in events],
             [event[1:3] for event in events],
@@ -321,8 +327,8 @@ class StreamStart(msgspec.Struct, frozen=True, gc=False):
     """The answer of ``read_starts`` for one stream."""
 
     events: EventPage | None
-    """The stream's first events. ``None``: recover it by itself, since it has a snapshot, or the answer had no room for
-    it."""
+    """The stream's first events, or `None` if it must be recovered separately because it has a snapshot or did not
+    fit."""
     keyed: bool
     """True if it has any record with a key."""
 
@@ -337,23 +343,25 @@ class Due(msgspec.Struct, frozen=True, gc=False):
     lane: bool
     at_us: int
     tries: int
-    """The lane's; 0 for reminders."""
+    """The lane's failed attempts; 0 for a reminder."""
     calls: tuple[tuple[int, bytes], ...]
-    """Number and call: of a lane its first messages, in order, at most 64, and at most 1 MiB unless the first alone is
-    larger; of a reminder its one call, under its ``at_us``."""
+    """Pairs of number and call. For a lane, its first messages in order: at most 64, and at most 1 MiB unless the first
+    alone is larger. For a reminder, its one call, numbered by its `at_us`.
+    """
 
 
 class DuePage(msgspec.Struct, frozen=True, gc=False):
-    """The lanes and reminders that are due, as far as they were asked for."""
+    """One page of the lanes and reminders that are due."""
 
     items: list[Due]
     next_us: dict[int, int]
-    """The earliest due time of what was neither returned nor skipped, for each asked shard that has any. Where that is
-    not after ``until_us``, there is more to read at once."""
+    """For each requested shard, the earliest due time of anything that was neither returned nor skipped. If that is not
+    after `until_us`, more can be read at once.
+    """
 
 
 class RefusedCall(msgspec.Struct, frozen=True, gc=False):
-    """A message or reminder that its receiver has refused, kept for people to look at."""
+    """A message or reminder that its receiver rejected, kept for operators."""
 
     id: int
     """A number that grows with each refused call."""
@@ -383,7 +391,7 @@ class Journal(Protocol):
 
     @property
     def generation(self) -> int:
-        """Raised whenever the store may have gone back (a restore, a copy); known once it is open."""
+        """Increases whenever the store may have lost commits, as in a restore or a copy. Known once it is open."""
         ...
 
     @property
@@ -394,70 +402,102 @@ class Journal(Protocol):
 
     @property
     def secret(self) -> bytes:
-        """32 random bytes that were made with the store, by which its members know each other: who can read the store
-        is trusted. Empty where only one process can open it. Known once it is open."""
+        """32 random bytes, created with the store, with which its members authenticate each other.
+
+        Empty if only one process can open the store. Known once it is open.
+        """
         ...
 
     async def open(self, shards: int | None) -> None:
-        """Opens the store, creating it with this number of shards where it does not exist (``None``: 256).
+        """Opens the store, and creates it if it does not exist.
 
-        What is read after ``open`` is on disk: leftovers of failed commits are settled first. Raises
-        ``NamespaceMismatch`` where the store has another number of shards, ``JournalUnavailable`` where it cannot be
-        opened.
+        Leftovers of failed commits are resolved first, so everything that is read afterwards is durable.
+
+        Args:
+            shards: The number of shards. `None` accepts an existing store, and creates a new one with 256.
+
+        Raises:
+            NamespaceMismatch: The store has another number of shards.
+            JournalUnavailable: The store cannot be opened.
         """
         ...
 
     async def close(self) -> None: ...
 
     def append(self, batch: Sequence[Append]) -> Awaitable[list[AppendResult]]:
-        """Stores a batch in one commit; each append succeeds or fails for itself, in the order given.
+        """Stores a batch in one commit. Each append succeeds or fails separately, in the given order.
 
-        Appends of one stream build on each other, so one that fails makes the later ones of its stream conflict.
-        Returns, once everything stored is durable, one result for each append. Raises ``JournalUnavailable`` if surely
-        nothing was stored, ``AppendUncertain`` if that is not known, ``JournalFailed`` if the process must end.
-        Cancelling the call does not undo it: what becomes of the batch is then unknown.
+        When an append fails, the later appends of its stream conflict. Cancelling the call leaves the batch's outcome
+        unknown.
 
-        To be declared ``async``. It may also return a future of what it has begun already; it raises nothing itself
-        then, and stores what it has begun in that order, so that the next batch can be given to it before the future
-        has ended.
+        Implement this with `async def`, or return a future for work that has already begun. In that case, raise errors
+        only through the future, and store batches in the order of the calls, because the next batch may arrive before
+        the future completes.
+
+        Args:
+            batch: The appends.
+
+        Returns:
+            One result for each append, once everything that was stored is durable.
+
+        Raises:
+            JournalUnavailable: Nothing was stored.
+            AppendUncertain: It is unknown whether the batch was stored.
+            JournalFailed: The process must exit.
         """
         ...
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
-        """The stream's events with a sequence greater than ``after``, ascending, at most ``limit``.
+        """Reads the events of one stream.
 
-        Sequences begin at 1: 0 and everything below it means from the beginning. A limit of 0 or less gives nothing.
+        Args:
+            stream: The stream, as `type/id`.
+            after: Return events with a greater sequence. 0 or less starts at the beginning.
+            limit: The maximum number of events. 0 or less returns none.
+
+        Returns:
+            The events in ascending order.
         """
         ...
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
-        """The same events as ``read_stream``, with only what a replay needs; fewer where many would be too large.
+        """Reads like `read_stream`, with the same `stream`, `after` and `limit`, but only the data that a replay needs.
 
-        Recovery stands on it, so it is worth an engine's while to make this its quickest read.
+        It may return fewer events if they are large. Recovery uses it, so make it the store's fastest read.
         """
         ...
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        """The shard's records (outcomes too) with a position greater than ``after``, ascending, at most ``limit``.
+        """Reads the log of one shard, including outcome records.
 
-        ``after`` and ``limit`` as for ``read_stream``; positions begin at 1, too.
+        Args:
+            shard: The shard's number.
+            after: Return records with a greater position. 0 or less starts at the beginning.
+            limit: The maximum number of records. 0 or less returns none.
+
+        Returns:
+            The records in ascending order.
         """
         ...
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
-        """The records (outcomes too) of several shards in one read, by shard, and ascending in each.
+        """Reads the logs of several shards at once, including outcome records.
 
-        ``ranges`` has for each the position after which it begins, and the one with which it ends. Only records that
-        were stored before the call are surely all there: end where ``status`` has said that the log does.
+        Args:
+            ranges: For each shard, the position after which to start and the last position to read. Only records that
+                were stored before the call are certain to be included, so take the end from `status`.
+
+        Returns:
+            The records, by shard and then by position.
         """
         ...
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
-        """The newest record of the stream with this key and a time of at least ``since_us``."""
+        """Returns the newest record of `stream` with this `key` and a time of at least `since_us`, or `None`."""
         ...
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
-        """The stream's newest keyed records with a time of at least ``since_us``, newest first, at most ``limit``."""
+        """Returns up to `limit` keyed records of `stream` with a time of at least `since_us`, newest first."""
         ...
 
     async def count_keys(self, stream: str, *, since_us: int) -> int:
@@ -465,49 +505,67 @@ class Journal(Protocol):
         ...
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
-        """Names of the streams of one entity type that sort after ``after``, ascending, at most ``limit``.
+        """Returns up to `limit` stream names of the entity `type` that sort after `after`, in ascending order.
 
-        A stream that has nothing but an outcome is one of them.
+        A stream that has only an outcome record is included.
         """
         ...
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
-        """The beginning of each stream, at most ``limit`` events, in one read; one answer each.
+        """Reads the beginnings of many streams at once, to activate new entities and ones with short histories.
 
-        This is how entities come into memory, thousands a second and most of them new or short. The whole answer is
-        bounded in bytes, so that a page may end early: it then says ``more``, and ``read_events`` goes on.
+        Args:
+            streams: The streams.
+            limit: The maximum number of events per stream.
+
+        Returns:
+            One result for each stream. The total size is bounded, so a page may end early. It then has `more` set, and
+            `read_events` continues it.
         """
         ...
 
     async def read_due(
         self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
     ) -> DuePage:
-        """Reminders and lanes of these shards that are due at ``until_us``, at most ``limit``, roughly oldest first.
+        """Reads the reminders and lanes that are due, roughly oldest first.
 
-        ``skip`` names what is under way already: stream, name, whether it is a lane. Each shard with anything due gets
-        its part of the page, whatever others have; so a page may be short although there is more, which ``next_us``
-        tells. The work depends on ``limit`` and ``skip``, never on how much there is.
+        Each shard with anything due gets a share of the page. So a page may be short although more is due, which
+        `next_us` shows. The cost must depend only on `limit` and `skip`, not on the size of the outbox.
+
+        Args:
+            shards: The shards to read.
+            until_us: The latest due time to include.
+            limit: The maximum number of entries.
+            skip: The entries that are being delivered already, as stream, name and whether it is a lane.
         """
         ...
 
     async def unsettled(self, settlements: Sequence[Settlement]) -> list[bool]:
-        """Tells for each if its row is still there, so that an append that settles it would not be ``Gone``."""
+        """Returns for each of the `settlements` whether its row still exists, so that settling it would not give
+        `Gone`.
+        """
         ...
 
     async def read_refused(self, *, after: int, limit: int) -> list[RefusedCall]:
-        """The refused calls with an id greater than ``after``, ascending, at most ``limit``."""
+        """Returns up to `limit` rejected calls with an id greater than `after`, in ascending order."""
         ...
 
     async def retry_refused(self, id: int) -> bool:
-        """Puts a refused call back into its lane, which is due at once; false: there is none of that id.
+        """Moves a rejected call back into its lane, which becomes due at once.
 
-        It keeps its number, and so comes before newer messages. A reminder comes back as a message of the stream to
-        itself, with a number below all others, since another reminder may have its name by now.
+        A message keeps its number, and so comes before newer ones. A reminder becomes a message from the stream to
+        itself, ahead of all others, because its name may be in use again.
+
+        Args:
+            id: The id of the rejected call.
+
+        Returns:
+            Whether there was such a call.
         """
         ...
 
     async def drop_refused(self, id: int) -> bool:
-        """Deletes a refused call; false: there is none of that id."""
+        """Deletes the rejected call with this `id`, and returns whether there was one."""
         ...
 
 
@@ -515,7 +573,7 @@ class Journal(Protocol):
 
 
 class StoredSnapshot(msgspec.Struct, frozen=True, gc=False):
-    """A stream's state after one of its events, as bytes. Always expendable."""
+    """A stream's serialized state after one of its events. Deleting it loses no data."""
 
     stream: str
     sequence: int
@@ -527,18 +585,26 @@ class SnapshotStore(Protocol):
     """Snapshots, by stream and sequence."""
 
     async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
-        """Stores it and deletes all but the stream's ``keep`` newest ones. Never holds up appends for long."""
+        """Stores a `snapshot`, and deletes all but the stream's `keep` newest ones. It must not delay appends for
+        long."""
         ...
 
     async def load_snapshots(
         self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
     ) -> list[StoredSnapshot]:
-        """The stream's snapshots, newest first, not later than the given sequence and time."""
+        """Returns up to `limit` snapshots of `stream`, newest first, up to `max_sequence` and `max_time_us`."""
         ...
 
     async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
-        """Deletes at most ``limit`` snapshots: of one stream (``pool/a``), of all of an entity type (``pool``), or any
-        (an empty name). Returns how many."""
+        """Deletes snapshots.
+
+        Args:
+            name: A stream (`pool/a`), an entity type (`pool`), or an empty string for all.
+            limit: The maximum number to delete.
+
+        Returns:
+            The number that were deleted.
+        """
         ...
 
 
@@ -546,14 +612,14 @@ class SnapshotStore(Protocol):
 
 
 class Presence(msgspec.Struct, frozen=True, gc=False):
-    """A member, as it has announced itself last."""
+    """A member's latest heartbeat."""
 
     member: str
-    """Names one life of one node, and never another."""
+    """Identifies one incarnation of one node."""
     number: int
     """Grows in the order in which members have joined."""
     beats: int
-    """The number of times that it has announced itself."""
+    """The number of heartbeats that the member has sent."""
     record: bytes
     """The member's description of itself; opaque to the store."""
 
@@ -567,7 +633,8 @@ class Acquired(msgspec.Struct, frozen=True, gc=False):
 
 
 class Held(msgspec.Struct, frozen=True, gc=False):
-    """The shard belongs to another member. An empty ``owner``: the caller is no member, and is given nothing."""
+    """The shard belongs to another member. If `owner` is empty, the caller is not a member and cannot acquire
+    shards."""
 
     shard: int
     epoch: int
@@ -584,50 +651,58 @@ class ShardStatus(msgspec.Struct, frozen=True, gc=False):
 
 
 class MemberStore(Protocol):
-    """The members that have the store open, and which of them may write which shard.
+    """Cluster membership and shard ownership.
 
-    The store has no clock: a member is gone when others say that they have seen it stand still for as long as a lease
-    lasts, by their own clocks (as clients of DynamoDB's lock client and of Kubernetes' leases do). The shards of a
-    member that is gone are free.
+    The store has no clock. A member is removed when others report that they have seen no heartbeat from it for a whole
+    lease, by their own clocks (as in DynamoDB's lock client and Kubernetes leases). Its shards are then free.
 
-    Like all writes of a store, these raise ``JournalUnavailable`` if surely nothing was changed, ``AppendUncertain`` if
-    that is not known, ``JournalFailed`` if the process must end. An uncertain ``acquire`` may have raised the epoch:
-    acquire again.
+    Like all writes, these methods raise `JournalUnavailable` if nothing was changed, `AppendUncertain` if that is
+    unknown, and `JournalFailed` if the process must exit. An uncertain `acquire` may have raised the epoch, so acquire
+    again.
     """
 
     async def announce(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
-        """Says that a member lives, and returns all that there are, in the order in which they have joined.
+        """Records a heartbeat, and removes failed members, including those whose process the store knows to have ended.
 
-        ``joins`` makes the caller a member where it is none. If it is not in the answer it is none any more. ``gone``
-        has members that have stood still, each with its ``beats``: it is deleted unless it has announced itself since.
-        Members of which the store knows by itself that their process has ended are deleted, too.
+        Args:
+            member: The caller.
+            record: The caller's description of itself.
+            joins: Add the caller if it is not a member.
+            gone: Stalled members, each with the `beats` that the caller last saw. Each is removed unless it has sent a
+                heartbeat since.
+
+        Returns:
+            All members, in the order of joining. If the caller is missing, it has been removed.
         """
         ...
 
     async def depart(self, member: str) -> None:
-        """Deletes a member, so that others may have its shards at once. Nothing, where there is none."""
+        """Removes `member`, if it exists, so that others can acquire its shards at once."""
         ...
 
     async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
-        """Gives a member each shard that is free, or its own already, and raises the epoch; one answer each.
+        """Gives `owner` each of the `shards` that is free or already its own, and raises its epoch.
 
-        Raising one's own epoch kills every append that is still on its way under the old one.
+        Raising the epoch of an own shard fences off the appends that are still in flight.
+
+        Returns:
+            One result for each shard.
         """
         ...
 
     async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
-        """Gives up the shards of ``{shard: epoch}`` that still are the owner's: others may have them at once."""
+        """Frees the shards in `epochs`, a map from shard to epoch, that still belong to `owner`."""
         ...
 
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
-        """The records of the given shards, or of all, by a read that sees every commit before it."""
+        """Returns the status of the given `shards`, or of all. The read sees every earlier commit."""
         ...
 
 
 class RunEntry(msgspec.Struct, frozen=True, gc=False):
-    """A row of the table of runs: the stream's last note, and when its first and its last one were made."""
+    """A row of the table of runs: the run's latest note, with the times of its first and latest notes."""
 
     stream: str
     phase: str
@@ -641,10 +716,10 @@ class RunEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunStore(Protocol):
-    """The table of runs. Each answer takes as long as it is, whatever there is, but for ``count_runs``."""
+    """The table of runs. Except for `count_runs`, a read's cost depends only on the size of its result."""
 
     async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
-        """Streams of these shards whose note is active, that sort after ``after``, ascending, at most ``limit``."""
+        """Returns up to `limit` active runs of these `shards` whose streams sort after `after`, in ascending order."""
         ...
 
     async def read_runs(
@@ -657,20 +732,25 @@ class RunStore(Protocol):
         after: tuple[str, int, str] | None = None,
         limit: int,
     ) -> list[RunEntry]:
-        """Runs of one workflow, which is the streams' type, in one phase, at most ``limit``: of one step or of all, and
-        begun not later than ``until_us``.
+        """Reads one page of runs, sorted by step, `begun_us` and stream.
 
-        They come by step, ``begun_us`` and stream, after the one for which ``after`` has these three.
+        Args:
+            type: The workflow's name.
+            phase: The phase.
+            step: Only runs at this step.
+            until_us: Only runs that began at or before this time.
+            after: The step, `begun_us` and stream of the last run of the previous page.
+            limit: The maximum number of runs.
         """
         ...
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
-        """Counts the runs by type and phase. Reads them all: under a second for a million."""
+        """Counts the runs by type and phase. It scans the table, which takes under a second for a million runs."""
         ...
 
 
 class StoredForms(msgspec.Struct, frozen=True, gc=False):
-    """The forms of all events that were ever stored, unless forgotten, and the programs that have stored some."""
+    """The schemas of all stored events, except forgotten ones, and the releases that recorded them."""
 
     forms: list[EventForm]
     releases: dict[str, int]
@@ -678,16 +758,17 @@ class StoredForms(msgspec.Struct, frozen=True, gc=False):
 
 
 class FormStore(Protocol):
-    """The forms of events, so that a program can be held against what is stored without reading it."""
+    """The event schemas, which let a starting program check its classes without reading any event."""
 
     async def read_forms(self) -> StoredForms: ...
 
     async def enter_release(self, digest: str) -> int:
-        """The number of the program with this digest. They are given from 1 on, in the order of the first calls."""
+        """Returns the release number for a program's `digest`. New digests are numbered from 1, in order."""
         ...
 
     async def forget_forms(self, type: str, event: str | None = None) -> int:
-        """Deletes the forms of an entity type, or of one event of it, and says how many. The events stay."""
+        """Deletes the schemas of an entity `type`, or of one `event` of it, and returns their number. Events are
+        kept."""
         ...
 
 
@@ -722,27 +803,32 @@ Row: TypeAlias = tuple[Any, ...]
 
 @runtime_checkable
 class KeptStore(Store, Protocol):
-    """A store that outlives the processes that use it, so that there is something to look after."""
+    """A durable store, with the maintenance operations that the command line uses."""
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Opens it as other stores; also a copy that is not finished, if it has this mark in place of a generation."""
+        """Opens the store like `Journal.open` with `shards`. An unfinished copy opens only if its mark equals
+        `copy_of`.
+        """
         ...
 
     async def find(self) -> None:
-        """Raises ``ConfigurationError`` where there is no journal yet, which ``open`` would create."""
+        """Raises `ConfigurationError` if the journal does not exist. Unlike `open`, it never creates one."""
         ...
 
     async def upgrade(self) -> None:
-        """Brings a journal that an earlier version has made to this one; does nothing where it fits already.
+        """Migrates a journal of an earlier release. Does nothing if the journal is current.
 
-        Raises ``ConfigurationError`` where there is no way, as from a newer version.
+        Raises:
+            ConfigurationError: No migration exists, for example because a newer release wrote the journal.
         """
         ...
 
     # What a copy is made of: each ``Row`` of a table begins with its key, and has text as bytes.
 
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
-        """The rows of a table whose key is greater, ascending. (Those of ``record`` are read by ``read_log``.)"""
+        """Returns up to `limit` rows of `table` with a key greater than `after`, ascending. For records, use
+        `read_log`.
+        """
         ...
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
@@ -789,8 +875,10 @@ class InboxStore(Store, Protocol):
     """A store with an inbox, into which other programs insert commands beside rows of their own."""
 
     def watch_inbox(self, wake: Callable[[], None]) -> None:
-        """Has ``wake`` called when something was posted, from the first ``read_inbox`` on. That may also fail to come.
-        To be called once after ``open``."""
+        """Registers `wake`, which is called when a command is posted, from the first `read_inbox` on.
+
+        Notifications may be lost. Call this once, after `open`.
+        """
         ...
 
     async def last_posted(self) -> int:
@@ -798,10 +886,12 @@ class InboxStore(Store, Protocol):
         ...
 
     async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
-        """The posted commands with a greater number, ascending, at most ``limit``."""
+        """Returns up to `limit` posted commands with a number greater than `after`, in ascending order."""
         ...
 
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
-        """Moves commands out of the inbox to what is owed, due at that time, or to what is refused: in one transaction,
-        and as far as they are still there."""
+        """Moves the commands in `taken` that are still in the inbox, in one transaction.
+
+        Each goes to the outbox, due at `time_us`, or to the rejected calls.
+        """
         ...

@@ -27,7 +27,17 @@ _THERE_ARE = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or po
 
 
 def journal_from_url(url: str) -> Store:
-    """The journal that a URL names, not yet opened. Raises ``ConfigurationError`` for a URL that names none."""
+    """Creates the store for a journal URL, without opening it.
+
+    Args:
+        url: A `memory://`, `sqlite://` or `postgresql://` URL, or a libpq connection string.
+
+    Returns:
+        The store.
+
+    Raises:
+        ConfigurationError: The URL is invalid, or its driver is not installed.
+    """
     if postgres_body(url) is not None:
         return _postgres(url)
     shown = redact(url)

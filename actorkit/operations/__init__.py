@@ -1,4 +1,7 @@
-"""Operating a node: health, metrics, members, shards, entities, drain; on a port of its own."""
+"""The operations port of a node: health checks, metrics, inspection and draining over HTTP.
+
+`NodeMetrics` also exposes the metrics through your own Prometheus registry. Start reading at `port`.
+"""
 
 from actorkit.operations.access import is_foreign_page, is_local
 from actorkit.operations.members import members_of, shards_of

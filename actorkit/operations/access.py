@@ -30,7 +30,7 @@ def is_token(authorization: str, token: str) -> bool:
 
 @lru_cache(maxsize=256)
 def is_local(host: str) -> bool:
-    """True if a host, with or without a port, is this machine for itself."""
+    """Returns whether `host`, with or without a port, is a loopback name or address."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
         return name == "localhost" or ip_address(name).is_loopback
@@ -39,10 +39,15 @@ def is_local(host: str) -> bool:
 
 
 def is_foreign_page(host: str, origin: str | None) -> bool:
-    """True if a browser on this machine asks for a page of another site.
+    """Detects a request that a web page of another site has made through a browser on this machine.
 
-    To be asked by servers that only this machine reaches and that want no token. ``host`` and ``origin`` are the
-    request's headers. A page's own name may lead to 127.0.0.1 (DNS rebinding): then the browser takes the server for
-    that site, and only the name in ``Host`` tells.
+    Use it in a server that listens on loopback and needs no token. It covers cross-origin requests and DNS rebinding.
+
+    Args:
+        host: The request's `Host` header.
+        origin: The request's `Origin` header, if any.
+
+    Returns:
+        Whether the request should be refused.
     """
     return bool(host) and (not is_local(host) or (origin is not None and origin.partition("://")[2] != host))

@@ -63,7 +63,7 @@ class Shards(msgspec.Struct, frozen=True):
 
 
 def members_of(members: Iterable[Member]) -> Members:
-    """``members`` as one of them sees them."""
+    """Converts `members` to the JSON-serializable form that `/cluster/members` returns."""
     return Members(
         [
             MemberView(
@@ -93,7 +93,7 @@ def _reached(member: Member, label: str) -> str:
 
 
 async def shards_of(store: Store) -> Shards:
-    """Read the owner, epoch and head of every shard."""
+    """Reads the owner, epoch and head of every shard from `store`."""
     return Shards([ShardView(each.shard, each.owner, each.epoch, each.head) for each in await store.status()])
 
 

@@ -94,7 +94,11 @@ class Measured(Protocol):
 
 
 class NodeMetrics(Collector):
-    """The metrics of one started node. For a registry: ``REGISTRY.register(NodeMetrics(system))``."""
+    """A Prometheus collector for one node: `REGISTRY.register(NodeMetrics(system))`.
+
+    Args:
+        node: A started `ActorSystem`.
+    """
 
     def __init__(self, node: Measured) -> None:
         self._node = node
@@ -104,6 +108,7 @@ class NodeMetrics(Collector):
         return []
 
     def collect(self) -> Iterator[Metric]:
+        """Yields the node's current metrics."""
         node = self._node
         yield from _of_entities(node)
         yield from _of_the_journal(node.writer)

@@ -92,7 +92,7 @@ class Decision(msgspec.Struct, eq=False):
 
     @property
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC: the time of this call and of what it emits; never decreases within an entity."""
+        """The time of this call and its events, in microseconds since 1970 UTC. It never decreases within an entity."""
         return self.time_us
 
     @property
@@ -101,7 +101,7 @@ class Decision(msgspec.Struct, eq=False):
         return _EPOCH_UTC + timedelta(microseconds=self.time_us)
 
     def new_id(self) -> str:
-        """A new unique id: 32 lower-case hexadecimal digits."""
+        """Returns a new unique id of 32 lowercase hexadecimal digits."""
         return self.entity.new_id()
 
     @property
@@ -116,7 +116,7 @@ class Decision(msgspec.Struct, eq=False):
 
     @property
     def log(self) -> Any:
-        """A structlog logger. Lines of a handler, whoever writes them, carry the entity, the command and the trace."""
+        """A structlog logger. Every line written during a handler carries the entity, the command and the trace."""
         return logs.logger()
 
     def log_fields(self) -> dict[str, str]:

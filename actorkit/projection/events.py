@@ -24,22 +24,24 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Cause(msgspec.Struct, frozen=True, gc=False):
-    """The origin of an event."""
+    """Metadata about the event that a projection is handling."""
 
     type: str
     """The entity's type."""
     entity: str
     """The entity's id."""
     version: int
-    """The entity's, after the event."""
+    """The entity's version after the event."""
     time: datetime
+    """The time of the event."""
     by: str
-    """The command that has emitted it."""
+    """The name of the command that emitted the event."""
     command: str
-    """The id of that call."""
+    """The id of that command's call."""
     shard: int
+    """The entity's shard."""
     position: int
-    """The event's position in the shard's log. Later events of the shard have greater ones, and come later."""
+    """The event's position in the shard's log. Later events of the shard have higher positions."""
     context: Mapping[str, str] = {}
     """The values that the caller attached with ``actorkit.context``."""
     trace_parent: str = ""
@@ -50,7 +52,7 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def id(self) -> str:
-        """The event's own, however often it comes."""
+        """A unique id for the event. It is the same on every redelivery, so use it for deduplication."""
         return f"{self.type}/{self.entity}/{self.version}"
 
 
@@ -70,9 +72,16 @@ class EventHandler(msgspec.Struct, frozen=True):
 
 
 def on(*events: type[E], when: Callable[[E], bool] | None = None) -> Callable[[F], F]:
-    """Marks a method for events of these classes, or for those for which ``when`` is true.
+    """Marks a projection method as the handler of some events.
 
-    It takes the event, and after it the ``Cause`` if it wants to.
+    The method takes the event and, optionally, a `Cause` after it.
+
+    Args:
+        *events: The event classes to handle.
+        when: Handle only the events for which this function returns true.
+
+    Raises:
+        DeclarationError: The method is already marked with `@on`.
     """
 
     def mark(function: F) -> F:

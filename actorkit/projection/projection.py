@@ -18,7 +18,7 @@ _DECLARED: Final = "actorkit.declared"
 
 
 class Projection:
-    """Base class of what writes rows by SQL: those that are not one for each entity, or follow from several entities.
+    """The base class of projections that run their own SQL. For one row per entity, use `Table`.
 
     ::
 
@@ -31,15 +31,21 @@ class Projection:
             async def paid(self, event: Paid, db: AsyncConnection) -> None:
                 await db.execute(sa.text(f"INSERT INTO {self.customers} ..."), {"id": event.customer, ...})
 
-    Each event counts once: what a method does with ``db`` is stored in one transaction with the place that the
-    projection has got to. It must not commit, nor do anything outside of the database.
+    Each event is applied exactly once, because the handler's writes and the projection's position are committed
+    together. A handler must not commit, or have effects outside the database.
 
-    Tables that are members of the class are created, as ``customer_1`` for version 1, and shown as ``customer``. Raise
-    the version when rows would come out otherwise than before: new ones are filled beside the old ones, and then shown
-    in their place. Events of an entity come in their order; events of different entities come in any.
+    Tables that are class attributes are created with the version in their name (`customer_1`), and exposed through a
+    view (`customer`). Events of one entity arrive in order. Events of different entities arrive in any order.
 
-    With ``ordered=True`` no event comes before its cause. One process then runs the whole projection, and an event that
-    fails stops it.
+    The class definition takes these keywords, as in `class Spending(Projection, version=2)`:
+
+    Args:
+        name: The name under which the position is stored. Defaults to the class name in lowercase.
+        version: Raise it when the handlers would produce different rows. The new tables are built next to the old ones,
+            and replace them once they have caught up.
+        entities: The entity classes to read. Defaults to all that emit the handled events.
+        ordered: Deliver no event before its cause. One process then runs the whole projection, and a failing event
+            stops it. Subclasses inherit this.
     """
 
     projection_name: ClassVar[str]
@@ -48,7 +54,7 @@ class Projection:
     entities: ClassVar[Sequence[type[Any]]]
     handlers: ClassVar[dict[type[Event], EventHandler]]
     tables: ClassVar[dict[str, sa.Table]]
-    """The SQL tables, by the names under which they are shown."""
+    """The SQL tables, by the names of their views."""
 
     def __init_subclass__(
         cls,
@@ -83,7 +89,7 @@ class Projection:
 
 
 class AtLeastOnce:
-    """Base class of what tells others: by HTTP, or through a topic.
+    """The base class of consumers that deliver events to other systems, such as a webhook or a topic.
 
     ::
 
@@ -97,10 +103,17 @@ class AtLeastOnce:
                 async with self.http.post("https://...", json=notice, raise_for_status=True):
                     pass
 
-    Each event is told at least once, and again after a crash: ``cause.id`` says that it is the same. Those of an entity
-    come in their order, each when the one before has got through; ``cause.position`` grows with them.
+    Each event is delivered at least once, and may be repeated after a crash. Deduplicate by `cause.id`. Events of one
+    entity are delivered in order, each after the previous one has succeeded.
 
-    It begins with what is stored from its first start on, or with ``everything=True`` with all that ever was.
+    The class definition takes these keywords:
+
+    Args:
+        name: The name under which the position is stored. Defaults to the class name in lowercase.
+        entities: The entity classes to read. Defaults to all that emit the handled events.
+        everything: Start at the beginning of the journal. By default, only events after the consumer's first start are
+            delivered.
+        abstract: Declare a base class that needs no `@on` methods.
     """
 
     projection_name: ClassVar[str]

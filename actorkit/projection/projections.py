@@ -47,14 +47,16 @@ class ProjectionHost(Protocol):
 
 
 class Projections:
-    """Projections in one database, filled for as long as it is open::
+    """Runs projections into one database while the `async with` block is open.
+
+    ::
 
         async with ActorSystem("sqlite:///pools.db") as system:
             async with Projections(system, "sqlite:///reports.db", [Occupancy]):
                 ...
 
-    All nodes should have one: each takes the events of the shards that it serves. With the journal's URL in place of
-    the system it takes those of all shards, in a process of its own that is no node.
+    Open it on every node: each node projects the events of its own shards. Or pass a journal URL instead of the system,
+    to project all shards in a separate process.
     """
 
     def __init__(
@@ -66,10 +68,18 @@ class Projections:
         settings: ProjectionSettings = ProjectionSettings(),  # noqa: B008 - frozen
         password: PasswordSource | None = None,
     ) -> None:
-        """``url`` names the database of the tables, in the form of a journal's URL. On PostgreSQL, ``password`` is
-        called for each new connection to it.
+        """Prepares the projections. They start when the `async with` block is entered.
 
-        Raises ``ConfigurationError`` for another database, and ``DeclarationError`` for events that no entity has.
+        Args:
+            events: The `ActorSystem`, or a journal URL.
+            url: The database for the tables, as a `sqlite://` or `postgresql://` URL.
+            projections: `Table` classes, and instances of `Projection` or `AtLeastOnce`.
+            settings: Batch sizes, intervals and limits.
+            password: For PostgreSQL, a function that returns the password for each new connection.
+
+        Raises:
+            ConfigurationError: The URL is not supported, or two projections have the same name.
+            DeclarationError: A projection handles an event that no entity emits.
         """
         self.engine = engine_of(url, password=password)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
@@ -150,8 +160,14 @@ class Projections:
             await self._store.close()
 
     def table(self, table: type[Table]) -> sa.Table:
-        """The SQL table for queries: ``sa.select(projections.table(Occupancy))``. It has the version of this program,
-        also while that is filled and another one is shown."""
+        """Returns the SQLAlchemy table for queries: `sa.select(projections.table(Occupancy))`.
+
+        Args:
+            table: One of the `Table` classes that were passed in.
+
+        Returns:
+            The table of this program's version, even while that is still being built and the view shows another.
+        """
         output = self._output(table)
         if isinstance(output, Rows):
             return output.columns.for_queries()
@@ -159,17 +175,28 @@ class Projections:
         return sql
 
     async def caught_up(self, projection: type[Table] | Projection | AtLeastOnce) -> None:
-        """Returns once it has consumed all that is stored now, except for dead letters and the events behind them.
+        """Waits until a projection has processed all events that are stored now. This may take as long as a rebuild.
 
-        That may take as long as a rebuild. Raises ``ProjectionStopped``, a ``ConfigurationError``, if it needs an
-        operator: the journal is not the one that it followed, dead letters block it, or its version cannot be shown.
+        Dead letters, and the events behind them, are not waited for.
+
+        Args:
+            projection: One of the projections that were passed in.
+
+        Raises:
+            ProjectionStopped: The projection needs an operator: the journal is not the one that it followed, too many
+                dead letters block it, or its view cannot be switched to this version.
         """
         await self._projectors[self._output(projection).name].caught_up()
 
     async def problem(self, projection: type[Table] | Projection | AtLeastOnce, *, deadline_s: float = 10.0) -> str:
-        """Returns why it needs an operator, dead letters included, or an empty text if all is well.
+        """Checks whether a projection needs an operator. Dead letters count as a problem.
 
-        First waits up to ``deadline_s`` for the retries of dead letters that follow a start.
+        Args:
+            projection: One of the projections that were passed in.
+            deadline_s: The longest wait for the retries of dead letters that follow a start.
+
+        Returns:
+            A description of the problem, or an empty string.
         """
         return await self._projectors[self._output(projection).name].problem(deadline_s)
 
@@ -181,10 +208,17 @@ class Projections:
         entity: type[Any] | None = None,
         deadline_s: float = 2.0,
     ) -> None:
-        """Returns once it has all that is stored of an entity now: to read what one has just written.
+        """Waits until a projection has processed an entity's current events. Use it to read your own writes.
 
-        ``entity`` is the class, needed where the projection has events of several. Raises ``TimeoutError``, also where
-        an event of the entity was put aside.
+        Args:
+            projection: One of the projections that were passed in.
+            id: The entity's id.
+            entity: The entity's class. Required if the projection reads several.
+            deadline_s: The longest wait, in seconds.
+
+        Raises:
+            TimeoutError: The deadline passed, or an event of the entity is a dead letter.
+            ConfigurationError: `entity` is required and missing.
         """
         output = self._output(projection)
         types = list(output.sources.types) if entity is None else [entity_type_of(entity).name]

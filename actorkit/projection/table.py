@@ -44,9 +44,11 @@ def key() -> str: ...
 @overload
 def key(type: type[int]) -> int: ...
 def key(type: type[Any] = str) -> Any:
-    """Declares the field that has the entity's id: ``pool: str = key()``.
+    """Declares the field of a `Table` that holds the entity's id: `pool: str = key()`.
 
-    With a second one, ``version: int = key(int)``, there is a row for each version that the entity has had.
+    Args:
+        type: `str` for the id. A second key field, `version: int = key(int)`, gives the table one row for each version
+            of the entity.
     """
     return field(default_factory=_Key(type))
 
@@ -112,7 +114,7 @@ class TableMeta(msgspec.StructMeta):
 
 @dataclass_transform(field_specifiers=(field, key))
 class Table(msgspec.Struct, metaclass=TableMeta):
-    """Base class of rows. Fields are columns: numbers, text, times, ``Decimal``, ``UUID``, bytes; all others as JSON.
+    """The base class of projections with one row per entity. Each field is a column.
 
     ::
 
@@ -124,11 +126,17 @@ class Table(msgspec.Struct, metaclass=TableMeta):
             def reserved(self, event: Reserved) -> None:
                 self.held += event.units
 
-    When the entity deletes itself, its rows are deleted, unless the table has a method marked ``@on(Deleted)``.
+    Numbers, text, datetimes, `Decimal`, `UUID` and bytes get native columns. Other types are stored as JSON. When an
+    entity deletes itself, its rows are deleted, unless the table has a method marked `@on(Deleted)`.
 
-    Raise the version when rows would come out otherwise than before: they are made anew beside the old ones, which are
-    shown until then. ``indexes=["held"]`` is for what is sorted and searched by that column. Where several entities
-    have the same events, ``entity=Pool`` says whose are meant.
+    The class definition takes these keywords:
+
+    Args:
+        name: The table's name. Defaults to the class name in lowercase.
+        version: Raise it when the handlers would produce different rows. The new table is built next to the old one,
+            and replaces it once it has caught up.
+        indexes: The columns to index, such as `["held"]`. A tuple of names makes one index on several columns.
+        entity: The entity class to read. Required if several classes emit the handled events.
     """
 
     table_name: ClassVar[str]
@@ -137,7 +145,7 @@ class Table(msgspec.Struct, metaclass=TableMeta):
     indexes: ClassVar[list[tuple[str, ...]]]
     key_name: ClassVar[str]
     version_name: ClassVar[str | None]
-    """Set: there is a row for each version."""
+    """The name of the version key, if the table has one row for each version."""
     handlers: ClassVar[dict[type[Event], EventHandler]]
 
     def delete(self) -> None:

@@ -1,6 +1,6 @@
-"""The read model: what all entities publish, on every node.
+"""The read model: the published values of all entities, replicated to the memory of every node.
 
-``View`` is how applications read it, ``conditions`` are for its ``find``, ``Changes`` follows it.
+Applications read it through a `View`, query it with conditions such as `before`, and follow it with `Changes`.
 """
 
 from actorkit.readmodel.changes import Change, Changes

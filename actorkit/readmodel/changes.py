@@ -17,22 +17,25 @@ V = TypeVar("V")
 
 
 class Change(NamedTuple, Generic[V]):
-    """The value that an entity publishes now; ``None``: nothing any more, or nothing that was asked for."""
+    """A change of one entry in a view.
+
+    Attributes:
+        id: The entity's id.
+        entry: The new entry, or `None` if it was removed or no longer matches the filter.
+    """
 
     id: str
     entry: Entry[V] | None
 
 
 class Changes(Generic[V]):
-    """The changes in a view, as ``View.changes`` gives them: iterate over them in one task.
+    """An async iterator over the changes of a view, as `View.changes` returns it. Use it from one task.
 
-    Of each entity versions only grow, and its newest one is always told in the end; what a reader was too slow for is
-    left out. Between entities the order is that of their last changes on this node, which other nodes may have seen in
-    another order. Ends when the system has stopped. Whoever leaves early may close it; one that nobody holds any more
-    is closed by itself.
+    Each entity's versions only increase, and its newest version is always delivered. A slow reader skips intermediate
+    versions. Entities come in the order of their last change on this node, which may differ on other nodes.
 
-    Memory: the ids of those entities that have changed since the reader came last; where there is a filter, also the
-    ids of what passes it.
+    The iteration ends when the system stops. Call `close` to end it earlier; an unreferenced iterator closes itself. It
+    holds the ids that have changed since the last read and, with a filter, the ids that match.
     """
 
     def __init__(
@@ -56,7 +59,7 @@ class Changes(Generic[V]):
         self._awake = asyncio.Event()
         self._closed = False
         self.resumed = after is not None and 0 <= after <= log.newest
-        """True if it goes on after the position that was asked for."""
+        """Whether the iterator continues from the position that was passed as `after`."""
         self._fetched = self._told_to = after if after is not None and self.resumed else log.newest
         tells_present = present and not self.resumed
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
@@ -81,9 +84,16 @@ class Changes(Generic[V]):
         return changes[0]
 
     async def batch(self, most: int) -> list[Change[V]]:
-        """The next changes, up to so many, 1 or more; waits for the first one only.
+        """Waits for the next change, and returns it together with those that are already available.
 
-        It is empty when there will be no more.
+        Args:
+            most: The maximum number of changes, at least 1.
+
+        Returns:
+            The changes. An empty list means that the iteration has ended.
+
+        Raises:
+            ValueError: `most` is below 1.
         """
         while not self._closed:
             if changes := self.ready(most):
@@ -95,7 +105,7 @@ class Changes(Generic[V]):
         return []
 
     def ready(self, most: int) -> list[Change[V]]:
-        """Returns a batch as ``batch`` does, without waiting: it is empty when nothing has changed."""
+        """Returns up to `most` changes without waiting. The list is empty if nothing has changed."""
         if most < 1:
             raise ValueError(f"The maximum size of a batch must be 1 or more, not {most}.")
         changes = self._take(most)
@@ -106,8 +116,7 @@ class Changes(Generic[V]):
 
     @property
     def position(self) -> int | None:
-        """Up to which change of the view everything has been told: where another ``View.changes`` of this process may
-        go on. ``None`` while that which was there at the beginning is being told."""
+        """The position to pass as `View.changes(after=...)` in this process, or `None` during the initial entries."""
         if not self._left:
             return self._fetched
         return None if self._present else self._told_to

@@ -8,7 +8,14 @@ __all__ = ["Range", "after", "at_least", "at_most", "before", "between"]
 
 
 class Range(NamedTuple):
-    """A condition on an ordered field; ``None`` for a bound: there is none."""
+    """A range condition for `View.find`. Create it with `before`, `at_most`, `after`, `at_least` or `between`.
+
+    Attributes:
+        low: The lower bound, or `None` for none.
+        high: The upper bound, or `None` for none.
+        low_included: Whether a value equal to `low` matches.
+        high_included: Whether a value equal to `high` matches.
+    """
 
     low: Any = None
     high: Any = None
@@ -17,25 +24,25 @@ class Range(NamedTuple):
 
 
 def before(high: Any) -> Range:
-    """Less than ``high``, of times: earlier."""
+    """Returns a condition that matches values less than, or earlier than, `high`."""
     return Range(high=high)
 
 
 def at_most(high: Any) -> Range:
-    """``high`` or less."""
+    """Returns a condition that matches values less than or equal to `high`."""
     return Range(high=high, high_included=True)
 
 
 def after(low: Any) -> Range:
-    """Greater than ``low``, of times: later."""
+    """Returns a condition that matches values greater than, or later than, `low`."""
     return Range(low=low)
 
 
 def at_least(low: Any) -> Range:
-    """``low`` or greater."""
+    """Returns a condition that matches values greater than or equal to `low`."""
     return Range(low=low, low_included=True)
 
 
 def between(low: Any, high: Any) -> Range:
-    """``low`` or greater, and less than ``high``."""
+    """Returns a condition that matches values from `low`, inclusive, to `high`, exclusive."""
     return Range(low, high, low_included=True)

@@ -35,14 +35,24 @@ _SORTING: Final = 3
 
 
 class Entry(NamedTuple, Generic[V]):
-    """A value, and the version of the entity that it shows."""
+    """One entity's entry in a view.
+
+    Attributes:
+        value: The published value.
+        version: The version of the entity that the value reflects.
+    """
 
     value: V
     version: int
 
 
 class Found(NamedTuple, Generic[V]):
-    """Entries by key, in the order of the keys; ``truncated``: there are more than the limit."""
+    """The result of `View.find` or `View.scan`.
+
+    Attributes:
+        entries: The matching entries by entity id, sorted by id.
+        truncated: Whether more entries match than the limit allowed.
+    """
 
     entries: dict[str, Entry[V]]
     truncated: bool

@@ -18,11 +18,12 @@ V = TypeVar("V")
 
 
 class View(Generic[V]):
-    """The values that all entities of one type last published, by entity id.
+    """An in-memory read model: the latest published value of every entity of one type, by entity id.
 
-    Reading costs a dictionary lookup and never asks an entity. It shows only what is durable, and each key never goes
-    back; between keys there is no order. ``get`` and ``len`` work in any thread; all else raises ``RuntimeError``
-    outside of the system's event loop.
+    Get one from `ActorSystem.view`. Reads are local and never call an entity. A view shows only durable state, and may
+    lag behind other nodes. An entry never goes back to an older version, but there is no consistency between entries.
+
+    `get` and `len` work in any thread. The other methods raise `RuntimeError` outside of the system's event loop.
     """
 
     def __init__(self, values: LwwMap[V], name: str = "", check: Callable[[str], None] = lambda what: None) -> None:
@@ -33,22 +34,34 @@ class View(Generic[V]):
         self._check = check
 
     def get(self, id: str) -> Entry[V] | None:
-        """The value of one entity and the version that it shows; ``None`` if it publishes nothing."""
+        """Looks up one entity.
+
+        Args:
+            id: The entity's id.
+
+        Returns:
+            Its value and version, or `None` if it publishes nothing.
+        """
         return self._values.entries.get(id)
 
     def items(self) -> Mapping[str, Entry[V]]:
-        """All of it: a live, read-only mapping. Do not await while iterating over it."""
+        """Returns all entries as a live, read-only mapping. Do not await while you iterate over it."""
         return self._values.entries
 
     @property
     def revision(self) -> int:
-        """Grows with each change: what was found is what would be found now for as long as it stays the same."""
+        """A counter that increases with each change. Query results stay valid while it is unchanged."""
         return self._values.revision
 
     def scan(self, predicate: Callable[[V], object], *, limit: int | None = None) -> Found[V]:
-        """The first entries, in the order of their ids, for whose value the predicate holds; looks at all of them.
+        """Searches all entries, without an index.
 
-        ``limit`` is as for ``find``.
+        Args:
+            predicate: Returns true for the values to include.
+            limit: The maximum number of entries, or `None` for all.
+
+        Returns:
+            The first matching entries, sorted by id.
         """
         return self._values.find({}, where=predicate, limit=limit)
 
@@ -60,17 +73,25 @@ class View(Generic[V]):
         limit: int | None = None,
         **conditions: Any,
     ) -> Found[V]:
-        """The first entries, in the order of their ids, that meet all conditions.
+        """Searches by indexed fields: `view.find(region="eu", starts_at=before(noon))`.
 
-        The conditions are on fields that ``@published(indexes=...)`` names: a value, as in ``region="eu"``, or a range
-        from ``actorkit.readmodel``, as in ``starts_at=before(noon)``; ``None`` is no condition, and an entry
-        whose field is ``None`` meets none. ``ids``: only of these. ``where`` is asked last, of what is left. ``limit``:
-        how many at most, 0 or more; ``None``: all.
+        The cost depends on the most selective condition: below a microsecond for each entry that meets it, and somewhat
+        more if the entries must be sorted.
 
-        The condition that the fewest entries meet decides what it costs: well below a microsecond for each of these,
-        and somewhat more where they have to be sorted. Raises ``DeclarationError`` for a field without an index,
-        ``TypeError`` for a condition that its values cannot meet, such as a time without a zone, and ``ValueError`` for
-        a limit below 0.
+        Args:
+            where: A further filter, applied to the values that meet the conditions.
+            ids: Consider only these entities.
+            limit: The maximum number of entries, or `None` for all.
+            **conditions: For fields named in `@published(indexes=...)`, a value or a range from `actorkit.readmodel`. A
+                condition of `None` is ignored. An entry whose field is `None` meets no condition.
+
+        Returns:
+            The first entries that meet all conditions, sorted by id.
+
+        Raises:
+            DeclarationError: A field has no index.
+            TypeError: A condition does not suit its field, such as a datetime without a time zone.
+            ValueError: `limit` is negative.
         """
         self._check(self._name)
         return self._values.find(conditions, where=where, ids=ids, limit=limit)
@@ -84,19 +105,36 @@ class View(Generic[V]):
         after: int | None = None,
         **conditions: Any,
     ) -> Changes[V]:
-        """Returns the changes from now on, as in ``async for change in view.changes()``; ``Changes`` says in which
-        order.
+        """Subscribes to changes: `async for change in view.changes()`.
 
-        ``present``: first everything that is there already, in the order of ids. ``ids``, ``where`` and conditions
-        filter as for ``find``; an entry that no longer matches is yielded once, as ``None``. ``after`` is the
-        ``position`` of another iterator over this view: it goes on from there (see ``resumed``), and may repeat a
-        removal. Raises ``Overloaded`` where too many follow the view already.
+        With a filter, an entry that stops matching is yielded once, with `entry=None`.
+
+        Args:
+            where: A filter on values, as for `find`.
+            ids: Follow only these entities.
+            present: First yield the existing entries, sorted by id.
+            after: The `position` of an earlier iterator over this view, from which to resume. Check `resumed` on the
+                result. A removal may be repeated.
+            **conditions: Conditions on indexed fields, as for `find`.
+
+        Returns:
+            An async iterator of changes.
+
+        Raises:
+            Overloaded: The view has `ReadModelSettings.subscribers_max` subscribers.
         """
         self._check(self._name)
         return Changes(self._values, conditions, where, ids=ids, present=present, after=after)
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
-        """Keeps ``function`` of each value, such as its encoded form: computed when asked for, once for each value."""
+        """Creates a cache of values computed from the entries, such as their JSON encoding.
+
+        Args:
+            function: A pure function of a published value. It is called on demand, once for each value.
+
+        Returns:
+            The cache.
+        """
         self._check(self._name)
         return Derived(self._values, function)
 
@@ -104,10 +142,16 @@ class View(Generic[V]):
         return len(self._values.entries)
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:
-        """Returns once the view shows this version of the entity, or a later one.
+        """Waits until the view reflects a version of an entity. Use it to read your own writes.
 
-        Raises ``TimeoutError`` (the entity itself may be far ahead), and ``Overloaded`` where too many wait for the
-        view already.
+        Args:
+            id: The entity's id.
+            version: The lowest acceptable version.
+            deadline_s: The longest wait, in seconds.
+
+        Raises:
+            TimeoutError: The view did not reach the version in time.
+            Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
         """
         self._check(self._name)
         if self._values.version(id) >= version:
@@ -130,7 +174,7 @@ class View(Generic[V]):
 
 
 class Derived(Generic[V, T]):
-    """A pure function of each value of a view, kept until the value changes. Memory: one result for each entry."""
+    """A cache with one computed result for each entry of a view. Create it with `View.derive`."""
 
     def __init__(self, values: LwwMap[V], function: Callable[[V], T]) -> None:
         self._current = values.entries
@@ -145,7 +189,7 @@ class Derived(Generic[V, T]):
         weakref.finalize(self, values.unwatch, forget)
 
     def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
-        """The derived value of each entry, in order. The entries must be ones that the view shows at the moment."""
+        """Returns the derived value of each of the `entries`, in order. They must be current entries of the view."""
         kept = self._kept
         try:
             return [kept[key] for key in entries]

@@ -1,6 +1,6 @@
-"""Messages between nodes: authenticated connections, batches, heartbeats, order, and what became of a peer.
+"""Authenticated, ordered messaging between nodes, with batching and heartbeats.
 
-``Remoting`` is where to begin. Its network is a ``Transport``: WebSockets, or a simulated one.
+Start reading at `Remoting`. It runs over a `Transport`: WebSockets in production, and a simulated network in tests.
 """
 
 from actorkit.remoting.aiohttp_transport import AiohttpTransport

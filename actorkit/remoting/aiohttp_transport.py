@@ -150,7 +150,12 @@ class AiohttpTransport:
         *,
         tls: TlsContexts | None = None,
     ) -> None:
-        """``tls`` encrypts, and with certificates demanded of both sides also authenticates. See ``mutual_tls``."""
+        """Creates the transport.
+
+        Args:
+            settings: Timeouts and limits.
+            tls: Encrypts the connections. Mutual TLS also authenticates them; see `mutual_tls`.
+        """
         self._settings = settings
         self._tls = tls
         self._frame_max_bytes = frame_max_bytes(settings.wire)
@@ -165,11 +170,11 @@ class AiohttpTransport:
 
     @property
     def private(self) -> bool:
-        """True if TLS demands certificates of both sides."""
+        """Whether TLS requires certificates from both sides."""
         return self._tls is not None and self._tls.mutual
 
     async def listen(self, address: str, acceptor: Acceptor) -> str:
-        """Raises ``OSError`` where the address cannot be had."""
+        """Listens on `address` and passes connections to `acceptor`. See `Transport.listen`."""
         host, port = host_and_port(address)
         self._acceptor = acceptor
         server = self._server = web.Server(
@@ -221,7 +226,7 @@ class AiohttpTransport:
         return link
 
     async def connect(self, address: str, opened: Callable[[Link], LinkHandler]) -> None:
-        """Raises ``ConnectionFailed``."""
+        """Connects to `address` and passes the link to `opened`. See `Transport.connect`."""
         if self._closing:
             raise ConnectionFailed(address, "this node is stopping")
         session = self._session
@@ -249,7 +254,7 @@ class AiohttpTransport:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Takes no more connections and closes all links, after what was sent has left, or after two seconds."""
+        """Stops listening, and closes all links after at most two seconds for their pending data."""
         self._closing = True
         self._acceptor = None
         links = list(self._links)

@@ -16,7 +16,7 @@ __all__ = ["Connection", "ConnectionOwner", "RemotingCounters"]
 
 
 class RemotingCounters(msgspec.Struct):
-    """Counts over all connections of a node, for metrics. Each only ever grows."""
+    """Monotonic counters over all connections of a node, for metrics."""
 
     messages_sent: int = 0
     messages_received: int = 0
@@ -25,20 +25,20 @@ class RemotingCounters(msgspec.Struct):
     bytes_sent: int = 0
     bytes_received: int = 0
     messages_not_accepted: int = 0
-    """``send`` said False: the outbox was full, or the peer cannot be reached at the moment."""
+    """Messages that `send` refused, because the send buffer was full or the peer was unreachable."""
     messages_discarded: int = 0
-    """Accepted, and never written: the connection broke, or none could be made."""
+    """Messages that were accepted but never written, because the connection broke or could not be made."""
     messages_dropped: int = 0
-    """Received, and of no declared type or not as declared."""
+    """Received messages of an unknown type, or that did not match their type."""
     receivers_failed: int = 0
-    """A receiver of messages, or of events, raised an exception: a defect."""
+    """Exceptions raised by the receivers of messages or events."""
     connected: int = 0
     reconnected: int = 0
-    """Connections to addresses to which there had been one before."""
+    """Connections to addresses that were connected before."""
     disconnected: int = 0
     unreachable: int = 0
     handshakes_failed: int = 0
-    """Connections that others began and that came to nothing."""
+    """Incoming connections that failed the handshake."""
     connections_turned_away: int = 0
     """Connections refused by the limits on their rate and number."""
 

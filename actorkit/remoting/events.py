@@ -10,7 +10,7 @@ __all__ = ["Connected", "Disconnected", "Peer", "PeerEvent", "Unreachable"]
 
 
 class Peer(msgspec.Struct, frozen=True):
-    """The node at the other end of a connection, as its handshake proved it."""
+    """The authenticated node at the other end of a connection."""
 
     node: NodeId
     address: str
@@ -20,16 +20,16 @@ class Peer(msgspec.Struct, frozen=True):
 
 
 class Connected(msgspec.Struct, frozen=True):
-    """A connection has opened. A node that answers at an address proves every other one of that address gone."""
+    """The event that a connection has opened. Any earlier incarnation at the same address has stopped."""
 
     node: NodeId
     address: str
 
 
 class Disconnected(msgspec.Struct, frozen=True):
-    """The connection is gone. Whatever was sent since ``Connected`` and not answered may have arrived or not.
+    """The event that a connection has closed. Unanswered messages may or may not have arrived.
 
-    Nothing of a later connection arrives before this is told.
+    It is delivered before any message of a later connection.
     """
 
     node: NodeId
@@ -38,7 +38,7 @@ class Disconnected(msgspec.Struct, frozen=True):
 
 
 class Unreachable(msgspec.Struct, frozen=True):
-    """No connection could be made. What was accepted since the address was last connected was surely not sent."""
+    """The event that a connection could not be made. Messages accepted since the last connection were not sent."""
 
     address: str
     why: str

@@ -40,7 +40,7 @@ _log = structlog.get_logger("actorkit.remoting")
 
 
 class Remoting:
-    """Messages between one node and the others. Everything happens on the loop; no call here blocks."""
+    """Sends and receives messages between this node and the others. Use it on its event loop; no method blocks."""
 
     def __init__(
         self,
@@ -54,10 +54,21 @@ class Remoting:
         settings: RemotingSettings = RemotingSettings(),  # noqa: B008 - frozen
         versions: tuple[int, int] = PROTOCOL_VERSIONS,
     ) -> None:
-        """``address`` is where the others reach this node, ``host:port``; ``listen`` where it listens, if that differs.
+        """Creates the endpoint. It listens after `start`.
 
-        Port 0 is replaced by a free one on start. ``secret`` is the same on all nodes of the cluster; without one (or
-        mutual TLS in the transport) only loopback may be listened on. Raises ``ConfigurationError``.
+        Args:
+            node: This node's identity.
+            address: The `host:port` at which other nodes reach this one. Port 0 is replaced by a free port at the
+                start.
+            transport: The network to use.
+            randomness: The source of nonces and jitter.
+            secret: The cluster's shared secret. Without it or mutual TLS, only loopback addresses are allowed.
+            listen: The address to listen on, if it differs from `address`.
+            settings: Timeouts and limits.
+            versions: The oldest and newest protocol versions to accept.
+
+        Raises:
+            ConfigurationError: An address or the secret is invalid, or authentication is required and missing.
         """
         self.node = node
         self.address = address
@@ -70,7 +81,7 @@ class Remoting:
                 "as a node. Set the same secret on all nodes, use mutual TLS, or listen on 127.0.0.1."
             )
         self.expects: Callable[[str], bool] = lambda address: True
-        """True if a node that has the secret, and calls itself by this address, may connect."""
+        """Decides whether a node that has the secret and advertises a given address may connect."""
         self._codec = Codec(settings.wire)
         self.receivers: dict[type[msgspec.Struct], Callable[[Peer, Any], None]] = {}
         """The receiver of each type of message; ``register`` adds to it."""
@@ -78,9 +89,14 @@ class Remoting:
         self._subscribers: list[Callable[[PeerEvent], None]] = []
 
     def register(self, message_type: type[M], receive: Callable[[Peer, M], None]) -> None:
-        """Messages of this type may be sent, and those that come are given to ``receive``, which must not block.
+        """Allows a message type to be sent, and sets its receiver.
 
-        Raises ``DeclarationError`` where it is no message type (see ``actorkit.wire.codec``) or has a receiver.
+        Args:
+            message_type: A struct that `actorkit.wire.Codec` accepts.
+            receive: Called with the sender and each received message. It must not block.
+
+        Raises:
+            DeclarationError: The type is not a message type, or already has a receiver.
         """
         self._codec.declare(message_type)
         if message_type in self.receivers:
@@ -90,25 +106,32 @@ class Remoting:
         self.receivers[message_type] = receive
 
     def subscribe(self, changed: Callable[[PeerEvent], None]) -> None:
-        """Has ``changed`` told what becomes of peers, in order with the messages that come from them."""
+        """Registers `changed` for connection events. They arrive in order with the peer's messages."""
         self._subscribers.append(changed)
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0, *, urgent: bool = False) -> bool:
-        """Queues a message for the node at an address; it leaves at the end of this turn of the loop, or once there is
-        a connection, which is made where there is none.
+        """Queues a message. It is written at the end of this loop iteration, or once a connection has been made.
 
-        False: it was surely not sent, because the outbox is full or the node could not be reached a moment ago. True:
-        it arrives, or ``Disconnected`` or ``Unreachable`` is told. Raises ``UnknownMessage`` for a type that is not
-        registered, ``MessageTooLarge`` and ``UndecodableMessage`` for what cannot travel.
+        Args:
+            address: The receiving node.
+            message: An instance of a registered type.
+            fill: The fraction of the send buffer's limits that may be used. Below 1 leaves room for other messages,
+                above 1 is for replies that the peer waits for, and `inf` always accepts.
+            urgent: For small messages that overtake the others, and are accepted even when the buffer is full.
 
-        ``fill`` is how full the outbox may be with it, in times of its bounds: less than 1 leaves room for others, more
-        is for what the peer waits for as long as the connection lives, and ``inf`` takes it in any case. ``urgent``:
-        it is small, does not wait behind the others, and has room where these have none.
+        Returns:
+            `False` if the message was not sent, because the buffer is full or the node was just unreachable. After
+            `True`, either the message arrives or a `Disconnected` or `Unreachable` event follows.
+
+        Raises:
+            UnknownMessage: The type is not registered.
+            MessageTooLarge: The message exceeds the limit.
+            UndecodableMessage: The message cannot be serialized.
         """
         return self._peering.send(address, self._codec.encode(message), fill, urgent=urgent)
 
     def full(self, address: str, fill: float = 1.0) -> Overloaded:
-        """Returns the error for a message that has just found no room: which bound was reached."""
+        """Returns the `Overloaded` error for a message to `address` that `send` has just refused with this `fill`."""
         settings, route = self.settings, self._peering.routes.get(address)
         if route is not None and len(route.outbox) >= settings.outbox_max_messages * fill:
             limit, setting = settings.outbox_max_messages, "RemotingSettings.outbox_max_messages"
@@ -117,7 +140,7 @@ class Remoting:
         return Overloaded(f"the send buffer for {address}", limit=int(limit * fill), setting=setting)
 
     def connected(self, address: str) -> Peer | None:
-        """The peer connected at an address, if any."""
+        """Returns the peer that is connected at `address`, or `None`."""
         return self._peering.at(address)
 
     @property
@@ -127,29 +150,29 @@ class Remoting:
 
     @property
     def counters(self) -> RemotingCounters:
-        """Counts of what has been done so far."""
+        """The counters for metrics."""
         return self._peering.counters
 
     @property
     def queued_messages(self) -> int:
-        """Messages that wait for their peers, all told."""
+        """The total number of messages that wait to be sent."""
         return sum(len(route.outbox) for route in self._peering.routes.values())
 
     async def start(self) -> None:
-        """Listens. Raises ``OSError`` where the address cannot be had."""
+        """Starts listening. Raises `OSError` if the address is unavailable."""
         self.address = await self._peering.start(self.listens)
 
     async def stop(self) -> None:
-        """Sends what is queued where there is a connection, says farewell, and closes everything."""
+        """Flushes queued messages to connected peers, notifies them, and closes all connections."""
         await self._peering.stop()
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
-        """Reports a receiver that has raised; the defect affects no other."""
+        """Logs and counts an `error` that the receiver of `message` raised."""
         self.counters.receivers_failed += 1
         _log.error("remoting.receiver_failed", message=type(message).__qualname__, exc_info=error)
 
     def tell(self, event: PeerEvent) -> None:
-        """Tells all subscribers what has become of a peer."""
+        """Delivers a connection `event` to all subscribers."""
         for changed in self._subscribers:
             try:
                 changed(event)

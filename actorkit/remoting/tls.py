@@ -11,23 +11,38 @@ __all__ = ["TlsContexts", "mutual_tls"]
 
 
 class TlsContexts(msgspec.Struct, frozen=True):
-    """One context for each role."""
+    """The TLS configuration of a node.
+
+    Attributes:
+        server: The context for incoming connections.
+        client: The context for outgoing connections.
+    """
 
     server: ssl.SSLContext
     client: ssl.SSLContext
 
     @property
     def mutual(self) -> bool:
-        """True if both sides must show a certificate."""
+        """Whether both sides must present a certificate."""
         return self.server.verify_mode is self.client.verify_mode is ssl.CERT_REQUIRED
 
 
 def mutual_tls(*, certificate: Path | str, key: Path | str, authority: Path | str) -> TlsContexts:
-    """Both sides show a certificate that this authority has signed; TLS 1.3 only.
+    """Configures mutual TLS 1.3 between nodes.
 
-    The authority must sign nothing but nodes of this cluster: whoever has a certificate of it is let in. A node's
-    certificate names the hosts of its address, since that is checked too. Raises ``OSError`` or ``ssl.SSLError`` where
-    a file cannot be used.
+    Any certificate that the authority has signed is admitted, so use an authority only for this cluster.
+
+    Args:
+        certificate: This node's certificate file. It must name the host of the node's address.
+        key: Its private key file.
+        authority: The certificate file of the authority.
+
+    Returns:
+        Contexts for `ActorSystem(tls=...)`.
+
+    Raises:
+        OSError: A file cannot be read.
+        ssl.SSLError: A file is invalid.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -17,19 +17,19 @@ class Link(Protocol):
 
     @property
     def source(self) -> str:
-        """The host at the other end, without a port: what limits on connections go by."""
+        """The remote host, without a port. Connection limits apply per source."""
         ...
 
     def send(self, frame: bytes) -> bool:
-        """Takes a frame in any case. False: send no more until ``LinkHandler.writable`` is called."""
+        """Queues a `frame`. Returns `False` if the caller must wait for `LinkHandler.writable` before it sends more."""
         ...
 
     def trust(self) -> None:
-        """Lifts the limits for strangers, once the other end is known."""
+        """Lifts the limits for unauthenticated peers, after the handshake."""
         ...
 
     def close(self, *, abort: bool = False) -> None:
-        """Closes it, after what was sent has left, or at once. ``LinkHandler.closed`` is not called any more."""
+        """Closes the link after its pending data, or at once with `abort`. `LinkHandler.closed` is not called."""
         ...
 
 
@@ -37,15 +37,15 @@ class LinkHandler(Protocol):
     """The receiver of a link's frames and events."""
 
     def received(self, frame: bytes) -> None:
-        """Takes a frame. Not called after ``Link.close``."""
+        """Handles a `frame`. It is not called after `Link.close`."""
         ...
 
     def writable(self) -> None:
-        """Notes that there is room again, after ``send`` returned False."""
+        """Called when the link has room again, after `send` returned `False`."""
         ...
 
     def closed(self, why: str) -> None:
-        """Notes that the link is gone, by itself or by the other end. Called once, and last."""
+        """Called once, and last, when the link broke or the peer closed it. `why` is the cause in words."""
         ...
 
 
@@ -53,36 +53,49 @@ class Acceptor(Protocol):
     """The handler of a listening transport's new connections."""
 
     def admit(self, source: str) -> bool:
-        """True if a connection from that host may be made at all. Asked before anything is read from it."""
+        """Returns whether to accept a connection from the host `source`. Called before any data is read."""
         ...
 
     def accept(self, link: Link) -> LinkHandler:
-        """A connection was made."""
+        """Returns the handler for a new incoming `link`."""
         ...
 
 
 class Transport(Protocol):
-    """A way to reach other nodes and to be reached."""
+    """The network between nodes. Implement it to replace the default WebSocket transport."""
 
     @property
     def private(self) -> bool:
-        """True if it lets in nobody but the cluster's nodes, as mutual TLS does."""
+        """Whether the transport itself admits only the cluster's nodes, as mutual TLS does."""
         ...
 
     async def listen(self, address: str, acceptor: Acceptor) -> str:
-        """Begins to take connections at ``host:port``; returns the address with the port that was given for 0.
+        """Starts accepting connections.
 
-        Raises ``OSError`` where it cannot be had.
+        Args:
+            address: The `host:port` to listen on. Port 0 chooses a free port.
+            acceptor: Receives the new connections.
+
+        Returns:
+            The address with the actual port.
+
+        Raises:
+            OSError: The address is unavailable.
         """
         ...
 
     async def connect(self, address: str, opened: Callable[[Link], LinkHandler]) -> None:
-        """Makes a connection; ``opened`` is called before anything comes from it.
+        """Opens a connection. A cancelled attempt leaves nothing open.
 
-        Raises ``ConnectionFailed``. Cancelling it leaves nothing behind.
+        Args:
+            address: The peer's `host:port`.
+            opened: Called with the link before any frame arrives. It returns the link's handler.
+
+        Raises:
+            ConnectionFailed: The peer is unreachable.
         """
         ...
 
     async def close(self) -> None:
-        """Takes no more connections and closes all links, after what was sent has left."""
+        """Stops listening, and closes all links after their pending data."""
         ...

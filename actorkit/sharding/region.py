@@ -107,7 +107,7 @@ class Region:
         self.is_stopping = True
         for shard in self.shards:
             for call in self.routing.take_waiting(shard) if shard.epoch else ():
-                call.fail(Unavailable(str(self._node), "it is stopping"))
+                call.fail(Unavailable(str(self._node), "its node is stopping"))
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._loop.time() < until_s and (len(self._deadlines) or not self.memory.all_idle):
             await asyncio.sleep(_POLL_S)
@@ -147,9 +147,14 @@ class Region:
             call.close()
             raise elsewhere(f"{call!r}")
         if here.decision is not None:
-            raise RuntimeError(f"{call!r} was begun by a handler, which cannot wait for others: self.send(...) it")
+            raise RuntimeError(
+                f"{call!r} was begun inside a handler, which cannot wait for a reply. Pass it to self.send(...) "
+                "instead."
+            )
         if call.progress != "made":
-            raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
+            raise RuntimeError(
+                f"{call!r} was already awaited, sent or closed. Call the method again to make a new call."
+            )
         call.progress, call.future = "queued", loop.create_future()
         call.order = self._order = self._order + 1
         call.command_id = call.command_id or f"{self._node.incarnation}-{call.order}"
@@ -161,7 +166,7 @@ class Region:
         bucket[call] = None
         entity = self.memory.here.get(call.pid)
         if self.is_stopping:
-            call.fail(Unavailable(str(self._node), "it is stopping"))
+            call.fail(Unavailable(str(self._node), "its node is stopping"))
         elif entity is not None and entity.shard.direct:
             # No earlier call can be at another node: an entity comes into memory only once all of these are back.
             self.memory.take(entity, call)
@@ -249,10 +254,10 @@ class Region:
             return self._types[name]
         found = [declared for declared in _declared(PersistentActor) if declared.name == name]
         if len(found) != 1:
-            what = "no persistent actor" if not found else f"{len(found)} classes of persistent actors"
+            what = "no entity class" if not found else f"{len(found)} entity classes"
             raise ConfigurationError(
-                f"the program of node {self._node.name} has {what} of the name {name!r}: import the one that is meant "
-                "there, and pass it as ActorSystem(entities=[...])"
+                f"The program of node {self._node.name} has {what} named {name!r}. Import the right class there, and "
+                "pass it in ActorSystem(entities=[...])."
             )
         return self.register(found[0].cls)
 
@@ -263,8 +268,8 @@ class Region:
         handlers = self.known(entity_type).by_stored_name
         if name not in handlers:
             raise ConfigurationError(
-                f"{entity_type} has no handler {name!r} in the program of node {self._node.name}, only "
-                f"{', '.join(sorted(handlers))}"
+                f"{entity_type} has no handler {name!r} in the program of node {self._node.name}. It has: "
+                f"{', '.join(sorted(handlers))}."
             )
         return handlers[name]
 
@@ -287,9 +292,9 @@ def _enter(types: dict[str, EntityType], entity_type: EntityType) -> EntityType:
     cls, other = entity_type.cls, types.setdefault(entity_type.name, entity_type).cls
     if other is not cls:
         raise DeclarationError(
-            f"{cls.__module__}.{cls.__qualname__} has the name {entity_type.name!r}, which {other.__module__}."
-            f"{other.__qualname__} has already: they would write into each other's streams; give one another, as in "
-            f"class {cls.__name__}(..., name='...')"
+            f"{cls.__module__}.{cls.__qualname__} has the name {entity_type.name!r}, which "
+            f"{other.__module__}.{other.__qualname__} already has, so they would share their events. Give one of them "
+            f"another name, as in class {cls.__name__}(..., name='...')."
         )
     return entity_type
 

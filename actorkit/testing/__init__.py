@@ -1,12 +1,14 @@
-"""Tools for tests of actors; ``docs/how-to/testing.md`` is the guide.
+"""The testing kit for entities, workflows and plain actors.
 
-``given`` runs one handler without a loop, and ``to`` names those to whom it sends; ``golden_events`` keeps what a
-journal of today looks like; ``Probe`` is an actor that records what it gets. ``killed_everywhere`` ends the process
-of a workflow at each place where something has happened, ``replayed_everywhere`` runs its body again in other
-processes, and ``faked`` stands in for a function marked with ``@step``. ``ActorSystems`` and ``SimulatedClusters`` are
-what the fixtures ``actor_system`` and ``simulated_cluster`` of the package's pytest plugin give to a test.
-``checkers`` judge what was recorded, ``simulation`` is the world below, and ``journal_spec``, for authors of journals,
-needs pytest-asyncio.
+- Entities: `given` tests one handler without an event loop, `to` builds expected calls, and `golden_events` checks that
+  stored events stay readable.
+- Workflows: `killed_everywhere` crashes a run at every point, `replayed_everywhere` checks determinism, and `faked`
+  replaces a step.
+- Whole systems: the pytest fixtures `actor_system` and `simulated_cluster` provide `ActorSystems` and
+  `SimulatedClusters`, on virtual time. `Probe` is a plain actor that records its messages.
+
+The subpackages are `simulation` (deterministic simulation), `checkers` (checks of recorded histories) and `contract`
+(tests for authors of journal stores, which need pytest-asyncio).
 """
 
 from actorkit.testing import _compat  # noqa: F401  # pyright: ignore[reportUnusedImport]

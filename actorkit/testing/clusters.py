@@ -42,7 +42,7 @@ _LINES_KEPT = 60
 
 
 class SimulatedClient(Follower):
-    """Calls entities as a program on another machine would, and takes down what it hears. Implements ``CallTarget``."""
+    """A simulated remote client that records its calls. Get one from `SimulatedCluster.client`."""
 
     def __init__(self, client: Client, recorder: Recorder, now_us: Callable[[], int]) -> None:
         self.name = client.name
@@ -55,14 +55,14 @@ class SimulatedClient(Follower):
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """A reference to an entity, or to a run of a workflow, as ``ActorSystem.get`` gives it."""
+        """Returns a reference to the entity or run of `cls` with this `id`, like `ActorSystem.get`."""
         if not isinstance(cls, type):
             return cls.reference(self, id)
         declared = entity_type_of(cls)
         return EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers)
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        """Asks a run again and again until it has ended."""
+        """Polls a run until it has finished. For actorkit's own use."""
         while True:
             try:
                 ending: tuple[bytes, bytes] | None = await self.begin(Call(self, pid, _ENDING, ()))
@@ -73,7 +73,7 @@ class SimulatedClient(Follower):
             await asyncio.sleep(_POLL_S)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """Sends a call on its way, and takes it down."""
+        """Sends and records a `call`. For actorkit's own use."""
         number = self._recorder.invoke(
             self.name,
             str(call.pid),
@@ -98,11 +98,11 @@ class SimulatedClient(Follower):
 
 
 class SimulatedCluster:
-    """A running cluster; made by ``SimulatedClusters``. Nodes are called ``node-1``, ``node-2``, ..."""
+    """A running simulated cluster, created by `SimulatedClusters`. Its nodes are `node-1`, `node-2` and so on."""
 
     def __init__(self, world: World) -> None:
         self.world = world
-        """All of the simulation, for what is not offered here."""
+        """The underlying simulation, for advanced use."""
         self.recorder = Recorder()
         self._test = self.client("test")
         self._ends: list[Callable[[], None]] = []
@@ -114,18 +114,27 @@ class SimulatedCluster:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """A reference to an entity, or to a run of a workflow, called by the client ``test``."""
+        """Returns a reference to the entity or run of `cls` with this `id`. The client `test` makes its calls."""
         return self._test.get(cls, id)
 
     def client(self, name: str) -> SimulatedClient:
-        """A further client, with connections of its own."""
+        """Returns another client with this `name` and its own connections."""
         return SimulatedClient(self.world.client(name), self.recorder, self._now_us)
 
     async def surely(self, call: Callable[[], Awaitable[R]], *, within_s: float = _SURELY_WITHIN_S) -> R:
-        """Repeats a call until its outcome is known: its reply, or ``Rejected``.
+        """Retries a call until it has a definite outcome.
 
-        ``lambda: pool.reserve.options(idempotency_key="k")(3)``: a command needs its key, or it may act twice. Raises
-        the last error if that is still none after ``within_s`` seconds.
+        Args:
+            call: Makes the call, such as `lambda: pool.reserve.options(idempotency_key="k")(3)`. Give a command an
+                idempotency key, or it may take effect twice.
+            within_s: The time limit in virtual seconds.
+
+        Returns:
+            The reply.
+
+        Raises:
+            Rejected: The entity rejected the call.
+            CallError: The last error, once the time limit has passed.
         """
         ends_s = self.world.loop.now_s + within_s
         while True:
@@ -139,29 +148,36 @@ class SimulatedCluster:
     # -------------------------------------------------------------------------------------------------------- faults
 
     def node(self, name: str) -> Node:
-        """A node, by its name."""
+        """Returns the node with this `name`."""
         return self.world.node(name)
 
     def crash(self, node: str) -> None:
-        """Kills the node's process. It stays down until ``start``, or ``heal``."""
+        """Kills the process of `node`. It stays down until `start` or `heal`."""
         self.world.node(node).crash("by the test")
 
     def start(self, node: str) -> None:
-        """Starts a node that is down, under its name."""
+        """Restarts a `node` that is down."""
         self.world.node(node).start()
 
     def partition(self, node: str) -> None:
-        """Cuts the node off from everything but the store, until ``heal``."""
+        """Cuts `node` off from everything except the store, until `heal`."""
         self.begin("partition", node)
 
     def begin(self, kind: str, node: str = "", *, intensity: float = 0.5) -> None:
-        """Begins any fault of ``simulation.faults.CATALOGUE``, which lasts until ``heal``."""
+        """Injects a fault that lasts until `heal`.
+
+        Args:
+            kind: A name from `actorkit.testing.simulation.CATALOGUE`.
+            node: The affected node, or empty for all.
+            intensity: From 0 to 1. Its meaning depends on the kind.
+        """
         end = INJECTIONS[kind](self.world, Fault(kind, self.world.loop.now_s, 0.0, node, intensity))
         if end is not None:
             self._ends.append(end)
 
     async def heal(self) -> None:
-        """Ends what the test has begun, starts what is down, and waits until the plan is over and all nodes are up."""
+        """Ends the test's faults, restarts stopped nodes, and waits until the fault plan is over and all nodes are
+        up."""
         while self._ends:
             self._ends.pop()()
         for node in self.world.nodes:
@@ -175,9 +191,11 @@ class SimulatedCluster:
     # -------------------------------------------------------------------------------------------------------- checks
 
     def allow_errors(self, pattern: str) -> None:
-        """Keeps logged errors that match this regular expression from failing the test: for failures on purpose.
+        """Prevents expected error logs from failing the test.
 
-        ``cluster.allow_errors(r"entity.handler_failed .*handler=reserve")``; see ``World.allow_errors``.
+        Args:
+            pattern: A regular expression, such as `r"entity.handler_failed .*handler=reserve"`. See
+                `World.allow_errors`.
         """
         self.world.allow_errors(pattern)
 
@@ -187,8 +205,14 @@ class SimulatedCluster:
         return self.recorder.history(seed=self.world.seed, ran=self.world.repeat)
 
     def check(self, model: Model[Any]) -> None:
-        """Raises ``AssertionError``, with the answers that contradict each other, unless one order of all calls
-        explains every answer."""
+        """Checks that the calls so far are linearizable.
+
+        Args:
+            model: The sequential specification of the entities.
+
+        Raises:
+            AssertionError: No order of the calls explains all replies. The message shows the contradicting ones.
+        """
         __tracebackhide__ = True
         verdicts = check_linearizable(self.history, model)
         if not verdicts or not all(verdict.ok for verdict in verdicts):
@@ -213,7 +237,7 @@ class SimulatedClusters:
     """
 
     def __init__(self, seed: int = 0, *, repeat: str = "") -> None:
-        """``repeat`` is the command that runs this again, for reports."""
+        """Takes the `seed` of the run, and the command line `repeat` that reports show for repeating it."""
         self.seed = seed
         self._world = World(seed, nodes=0, lines_kept=_LINES_KEPT, repeat=repeat)
 
@@ -228,10 +252,23 @@ class SimulatedClusters:
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
     ) -> SimulatedCluster:
-        """A cluster whose nodes are up.
+        """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
 
-        ``plan`` is what goes wrong, and when; ``swarm_s`` makes one from the seed, of all kinds of faults, for so many
-        seconds. Without either, what goes wrong is what the test does. ``dependencies`` are those of ``ActorSystem``.
+        Args:
+            *entities: The entity classes.
+            nodes: The number of nodes.
+            settings: The settings of each node.
+            shards: The number of shards.
+            plan: The faults to inject, with their times.
+            swarm_s: Generate a random fault plan of this many seconds from the seed.
+            dependencies: As for `ActorSystem`.
+            schedules: As for `ActorSystem`.
+
+        Returns:
+            The cluster, with all nodes up.
+
+        Raises:
+            RuntimeError: The test already has a cluster.
         """
         world = self._world
         if world.nodes:
@@ -255,11 +292,12 @@ class SimulatedClusters:
         return cluster
 
     def run(self, test: Coroutine[Any, Any, R]) -> R:
-        """Runs a test to its end, within the simulation.
+        """Runs the coroutine `test` in the simulation, and returns its result. The pytest plugin calls this.
 
-        Raises what the test raises, ``SimulationEscape`` if something reached for the real world, and
-        ``AssertionError`` if something else was wrong with the run: an error that was logged and is neither due to a
-        fault nor allowed (``SimulatedCluster.allow_errors``), a call that ended after its deadline.
+        Raises:
+            SimulationEscape: The code used a real clock, socket, thread or file.
+            AssertionError: A call ended after its deadline, or an error was logged that no fault explains and that
+                `SimulatedCluster.allow_errors` does not allow.
         """
         __tracebackhide__ = True
         result = self._world.run(lambda _: test)
@@ -268,5 +306,5 @@ class SimulatedClusters:
         return result
 
     def report(self) -> str:
-        """The last of what has happened."""
+        """Returns the end of the simulation's trace."""
         return self._world.report().rstrip()

@@ -15,13 +15,18 @@ R = TypeVar("R")
 
 
 def faked(function: StepFunction[P, R], by: Callable[P, Coroutine[Any, Any, R]]) -> AbstractContextManager[None]:
-    """Within, ``by`` is called wherever a workflow, or anybody else, awaits the function::
+    """Replaces the implementation of a step inside a `with` block.
+
+    ::
 
         with faked(charge_card, by=bank.charge):
             await system.get(sale, "s-1")("visa", 30)
 
-    All else is as it was: its arguments and its result go through their declared types, it is tried again as declared,
-    and ``step_key()`` is there.
+    Serialization, retries and `step_key()` work as for the real step.
+
+    Args:
+        function: A function marked with `@step`.
+        by: The function to call instead.
     """
     return _faked(function, by)
 

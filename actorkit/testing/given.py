@@ -53,22 +53,23 @@ class Declares(Protocol[A_co, S_co, E_co]):
 
 
 class Scenario:
-    """The words on what comes next, for both the beginning of a sentence and the end of a step."""
+    """The methods that set up the next call."""
 
     setting: Setting
-    """The setting that the next step finds."""
+    """The state, time and ids for the next call."""
 
     def at(self, time_us: int) -> Self:
-        """The time of the next step: microseconds since 1970 UTC. An entity's own time never decreases, though."""
+        """Sets the time of the next call to `time_us`, in microseconds since 1970 UTC. An entity's time never
+        decreases.
+        """
         return self._with(time_us=time_us)
 
     def later(self, delay_s: float) -> Self:
-        """The next step is this many seconds later."""
+        """Advances the time by `delay_s` seconds."""
         return self._with(time_us=self.setting.now_us + int(delay_s * 1_000_000))
 
     def with_ids(self, *ids: str) -> Self:
-        """Sets the ids that ``context.new_id()`` gives next. Without it, and after these, it counts: 00…01, 00…02,
-        ..."""
+        """Sets the next `ids` that `context.new_id()` returns. After them it counts: 00…01, 00…02 and so on."""
         return self._with(ids=ids)
 
     def _with(self, **changes: Any) -> Self:
@@ -78,25 +79,30 @@ class Scenario:
 
 
 class Given(Scenario, Generic[A, S, E]):
-    """An entity with a history, before the call that is tested."""
+    """An entity with a history, as `given` returns it. It is immutable, so several tests can continue from it."""
 
     def __init__(self, setting: Setting) -> None:
         self.setting = setting
 
     def when(self, call: Callable[[A], Coroutine[Any, Any, R]]) -> Then[A, S, E, R]:
-        """Runs one command or query, as in ``.when(lambda pool: pool.reserve(3))``.
+        """Runs one command or query: `.when(lambda pool: pool.reserve(3))`.
 
-        With an idempotency key: ``lambda pool: pool.reserve.options(idempotency_key="k")(3)``. Raises ``TypeError``
-        where the arguments do not fit, and ``AssertionError`` for what is wrong whatever the test expects: a state that
-        is changed by other means than events.
+        Args:
+            call: Takes a reference to the entity and returns one call. It may use `.options(idempotency_key=...)`.
+
+        Returns:
+            The outcome, on which to assert.
+
+        Raises:
+            TypeError: The arguments do not match the method's signature.
+            AssertionError: The handler changed the state without an event.
         """
         __tracebackhide__ = True
         return Then(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
 
 
 class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
-    """The outcome of the call. Each expectation that does not hold raises ``AssertionError`` and says what was
-    instead."""
+    """The outcome of a call. Its assertions can be chained, and raise `AssertionError` with the actual outcome."""
 
     def __init__(self, setting: Setting, call: Call[Any], settles: Settlement | None = None) -> None:
         __tracebackhide__ = True
@@ -106,13 +112,14 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
         self._foreseen = False
 
     def and_when(self, call: Callable[[A], Coroutine[Any, Any, T]]) -> Then[A, S, E, T]:
-        """One more call of the same entity, after this one's events. A refusal must have been expected before."""
+        """Runs another `call` on the same entity, after this one's events. Assert on a rejection before you
+        continue."""
         __tracebackhide__ = True
         self._must_be_foreseen()
         return Then(self.setting, call_of(self.setting.entity_type, self.setting.pid, call))
 
     def and_when_due(self, name: str) -> Then[A, S, E, Any]:
-        """The reminder of that name comes due: its command runs, at that time."""
+        """Advances the time to the reminder called `name`, and runs its command."""
         __tracebackhide__ = True
         self._must_be_foreseen()
         setting, reminder = self.setting.due(name)
@@ -120,10 +127,24 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
 
 
 def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]:
-    """The entity ``id`` of a class, after these events (at ``at``, in microseconds since 1970 UTC); or without any.
+    """Starts a test of one entity, without an event loop or a journal.
 
-    The events are encoded, decoded and applied as recovery does it. Raises ``DeclarationError`` for an event that the
-    class does not know, and ``UndecodableEvent`` for one that cannot be applied to what was before.
+    ::
+
+        given(Pool, Created(10)).when(lambda pool: pool.reserve(3)).emits(Reserved("r1", 3)).replies("r1")
+
+    Args:
+        actor: The entity class.
+        *events: The entity's history. The events are serialized and applied as in a recovery.
+        id: The entity's id.
+        at: The time of the events, in microseconds since 1970 UTC. Defaults to 2026-01-01.
+
+    Returns:
+        The entity, ready for `when`.
+
+    Raises:
+        DeclarationError: The class does not declare an event.
+        UndecodableEvent: An event cannot be applied to the state before it.
     """
     entity_type = entity_type_of(cast("type[Any]", actor))
     history: list[StoredEvent] = []

@@ -78,12 +78,16 @@ class GoldenFile(msgspec.Struct):
 def golden_events(
     actor: type[PersistentActor[Any, Any]], path: Path | str, history: Sequence[Event], *, update: bool = False
 ) -> None:
-    """Reads everything that the golden file of an entity type holds, and compares it with what it meant when written.
+    """Checks that the events in a golden file can still be read, and still give the same state.
 
-    ``history`` is an example of an entity's life, in which each event that the class emits occurs at least once. With
-    ``update`` it is added to the file where the file lacks an event, or an event's version, that the class emits now.
+    Args:
+        actor: The entity class.
+        path: The golden file. Commit it to version control.
+        history: An example history that contains each of the class's events at least once.
+        update: Add `history` to the file if the file lacks a current event or event version.
 
-    Raises ``AssertionError`` with what cannot be read, and what to do about it; then nothing is written.
+    Raises:
+        AssertionError: The file and the class disagree. The message gives the remedy, and nothing is written.
     """
     __tracebackhide__ = True
     path = Path(path)

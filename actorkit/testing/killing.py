@@ -18,19 +18,19 @@ __all__ = ["Deaths", "killed_everywhere"]
 
 
 class Deaths(msgspec.Struct, frozen=True, kw_only=True):
-    """The report on a workflow that was killed everywhere: it has ended each time, and the check has held."""
+    """The report of `killed_everywhere`. The run finished and passed the check after every crash."""
 
     run: str
     boundaries: tuple[str, ...]
-    """The last thing that happened before each death."""
+    """The last thing that happened before each crash."""
     twice: tuple[str, ...]
-    """Functions marked with ``@step`` that have acted twice. Between an act and its record there is always room for a
-    death, so these are all that have an outcome."""
+    """The `@step` functions that ran twice. This includes every step with a recorded outcome, because a crash can
+    always fall between running a step and recording it.
+    """
     unkeyed: tuple[str, ...]
-    """Functions in ``twice`` whose repetition nobody could recognise: they have not asked for ``step_key()``, or have
-    acted again under another one."""
+    """The functions in `twice` that did not use `step_key()`, or got a different key the second time."""
     never: tuple[str, ...]
-    """Functions that have acted in the run without a death, and not in some run with one."""
+    """The functions that ran without a crash, but not in some run with one."""
 
     def __str__(self) -> str:
         keyed = [name for name in self.twice if name not in self.unkeyed]
@@ -54,21 +54,32 @@ def killed_everywhere(
     dependencies: Sequence[Override] = (),
     outage_s: float = 1.0,
 ) -> Deaths:
-    """Runs a workflow once, then once more for each boundary, where its process dies and another one takes over::
+    """Tests a workflow by crashing its process at every possible point. Call it in a test that is not async.
 
-        def test_money_survives_every_death() -> None:
+    ::
+
+        def test_money_survives_every_crash() -> None:
             killed_everywhere(to(transfer, "t").start("ann", "bob", 30), before=ann_has_money, check=no_money_is_lost)
 
-    A boundary is where something has just been stored, or a function marked with ``@step`` has just done something.
+    The workflow runs once without a crash. Then it runs again for each point where something was stored or a step
+    function acted. The process crashes there, and another takes over. `before`, `meanwhile` and `check` are async
+    functions that take the running system.
 
-    ``before``, ``meanwhile`` and ``check`` are async functions that get the running system. ``before`` prepares each
-    run: entities, and whatever functions reach (see ``faked``). ``meanwhile`` is the world around a run that has begun,
-    such as whoever sends its signals; it is begun again if its process died before it was over. ``check`` comes when
-    the run has ended, and raises what is wrong. ``entities`` and ``dependencies`` are those of ``ActorSystem``.
-    ``outage_s`` passes between two processes: with an hour, timeouts and reminders are over by then.
+    Args:
+        start: The call that starts the run.
+        before: Prepares each attempt: creates entities and resets fakes (see `faked`).
+        meanwhile: Runs alongside the workflow, for example to send signals. It starts again if the crash interrupts it.
+        check: Asserts on the final state, after the run has finished.
+        entities: As for `ActorSystem`.
+        dependencies: As for `ActorSystem`.
+        outage_s: The virtual time between the crash and the next process. Use a long one to let timers expire.
 
-    Raises ``AssertionError`` where a run does not end, is held, or could not undo something, and where the body does
-    what belongs into steps; and whatever ``check`` raises. A note says which death it was.
+    Returns:
+        A report of the crash points, and of the steps that ran twice.
+
+    Raises:
+        AssertionError: A run does not finish, is held, fails to compensate, or is not deterministic. This and any
+            exception of `check` have a note that names the crash.
     """
     __tracebackhide__ = True
     call = expected_call(start, 'to(transfer, "t-17").start("ann", "bob", 30)')

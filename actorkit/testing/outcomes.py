@@ -28,7 +28,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Expectations(Generic[A, S, E, R]):
-    """The assertions of an outcome. ``_before`` is what the call found, ``_did`` what it did."""
+    """The assertions on the outcome of a call. Each returns the outcome again, or raises `AssertionError`."""
 
     _before: Setting
     _did: Rehearsed
@@ -39,14 +39,14 @@ class Expectations(Generic[A, S, E, R]):
 
     @property
     def events(self) -> tuple[E, ...]:
-        """The events that it emitted, as the journal has them."""
+        """The emitted events, as they would be stored."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         return cast("tuple[E, ...]", self._did.emitted)
 
     @property
     def reply(self) -> R:
-        """The reply that its caller gets."""
+        """The reply that the caller gets."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         reply: R = self._did.reply
@@ -54,20 +54,24 @@ class Expectations(Generic[A, S, E, R]):
 
     @property
     def rejection(self) -> Rejected:
-        """The refusal, as its caller gets it."""
+        """The rejection that the caller gets."""
         __tracebackhide__ = True
         return self._must_have_been_rejected()
 
     @property
     def state_after(self) -> S:
-        """The state that all events give."""
+        """The state after the call."""
         state: S = self._did.state
         return state
 
     # ------------------------------------------------------------------------------------------------ expectations
 
     def emits(self, *expected: E | type[E]) -> Self:
-        """Expects exactly these events, in this order: each given as a value, or as a class if any of it will do."""
+        """Expects exactly these events, in this order.
+
+        Args:
+            *expected: Each is an event that must be equal, or an event class that matches any instance.
+        """
         __tracebackhide__ = True
         self._must_have_succeeded()
         declared = self._before.entity_type.events
@@ -97,7 +101,11 @@ class Expectations(Generic[A, S, E, R]):
         return self.emits()
 
     def replies(self, expected: R | Callable[[R], object]) -> Self:
-        """Expects this reply, or one for which this function is true."""
+        """Expects a reply.
+
+        Args:
+            expected: The reply, or a predicate that the reply must satisfy.
+        """
         __tracebackhide__ = True
         self._must_have_succeeded()
         reply: R = self._did.reply
@@ -109,8 +117,12 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def rejects(self, expected: type[Rejected] | str, /, **details: Any) -> Self:
-        """Expects a refusal: of this class, with this code, or for a reason that contains this text; with these
-        details, among others. A refused call changes nothing."""
+        """Expects a rejection.
+
+        Args:
+            expected: A `Rejected` subclass, a code, or a text that the reason must contain.
+            **details: Details that the rejection must have. It may have others too.
+        """
         __tracebackhide__ = True
         refusal = self._must_have_been_rejected()
         if isinstance(expected, str):
@@ -130,8 +142,12 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def fails(self, expected: type[Exception], text: str = "") -> Self:
-        """Expects the handler to raise this exception, which is no refusal, and which contains the text. Its caller
-        gets ``HandlerFailed``, and nothing is changed."""
+        """Expects the handler to raise an exception other than `Rejected`, so that its caller gets `HandlerFailed`.
+
+        Args:
+            expected: The exception class.
+            text: A text that the exception's message must contain.
+        """
         __tracebackhide__ = True
         error = self._did.error
         if error is None:
@@ -143,14 +159,14 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def state(self, check: Callable[[S], object]) -> Self:
-        """The function is true of the state that all events give."""
+        """Expects the predicate `check` to hold for the state after the call."""
         __tracebackhide__ = True
         if not check(self._did.state):
             raise self._unlike(f"the state is not as expected:\n{indented(self._state())}")
         return self
 
     def state_equals(self, expected: S) -> Self:
-        """Expects this state after all events."""
+        """Expects the state after the call to equal `expected`."""
         __tracebackhide__ = True
         if expected != self._did.state:
             raise self._unlike(
@@ -159,8 +175,12 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def publishes(self, published: Published[Any, V], expected: V | Callable[[V | None], object] | None) -> Self:
-        """Expects that the read model shows this of the entity afterwards, as in ``.publishes(Pool.availability, 7)``;
-        ``None``: no entry."""
+        """Expects a published value after the call: `.publishes(Pool.availability, 7)`.
+
+        Args:
+            published: A method marked with `@published`.
+            expected: The value, a predicate on it, or `None` for no entry.
+        """
         __tracebackhide__ = True
         self._must_have_succeeded()
         is_deleted = [event[1] for event in self._did.after.history[-1:]] == [Deleted.event_name]
@@ -173,7 +193,7 @@ class Expectations(Generic[A, S, E, R]):
         return self
 
     def sends(self, *expected: Coroutine[Any, Any, object]) -> Self:
-        """Expects exactly these messages, in this order, as in ``.sends(to(Wallet, "bob").deposit(5))``."""
+        """Expects exactly the messages in `expected`, in order: `.sends(to(Wallet, "bob").deposit(5))`."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         wanted = [expected_call(call, 'to(Wallet, "bob").deposit(5)') for call in expected]
@@ -195,10 +215,15 @@ class Expectations(Generic[A, S, E, R]):
         after: timedelta | None = None,
         at: datetime | None = None,
     ) -> Self:
-        """Expects the reminder of that name to be set, as in
-        ``.reminds("expire r1", lambda pool: pool.release("r1"), after=timedelta(minutes=15))``.
+        """Expects a reminder: `.reminds("expire r1", lambda pool: pool.release("r1"), after=timedelta(minutes=15))`.
 
-        What is not given may be anything. ``and_when_due`` lets it come due.
+        Arguments that you omit are not checked. To run the reminder, continue with `and_when_due`.
+
+        Args:
+            name: The reminder's name.
+            call: Builds the expected call from a reference to the entity.
+            after: The expected delay.
+            at: The expected time.
         """
         __tracebackhide__ = True
         self._must_have_succeeded()
@@ -215,7 +240,7 @@ class Expectations(Generic[A, S, E, R]):
         raise self._unlike(f"expected the reminder:\n{indented(what)}\nit has set:\n{self._reminders()}")
 
     def forgets(self, name: str) -> Self:
-        """Expects the reminder of that name to be taken back."""
+        """Expects the reminder called `name` to be cancelled."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         if not any(reminder.name == name and not reminder.at_us for reminder in self._did.reminded):

@@ -31,7 +31,8 @@ _UNREAD_MAX = 10_000
 
 
 class Probe(Actor[Any]):
-    """Make it with ``Probe.spawn``; ``ref`` is what others are given."""
+    """A plain actor that records its messages. Create it with `Probe.spawn`, and give its `ref` to the code under
+    test."""
 
     ref: ActorRef[Any]
 
@@ -44,16 +45,20 @@ class Probe(Actor[Any]):
 
     @classmethod
     def spawn(cls, system: ActorSystem, name: str | None = None) -> Self:
-        """Starts a probe at the top of the system's tree."""
+        """Starts a probe as a top-level actor of `system`, with an optional `name`, and returns it."""
         probe = cls()
         probe.ref = system.spawn(lambda: probe, name)
         return probe
 
     def answers(self, wanted: type[Any] | Any, *, with_: Any) -> Self:
-        """Sets the answer to asks with a message of this class, or equal to this value.
+        """Scripts the reply to `ask`. The newest matching rule wins. Without one, the reply is `None`.
 
-        ``with_`` is the answer, or an exception to be raised, or a function of the message that gives it. The newest
-        answer that fits counts; without any, a probe answers ``None``.
+        Args:
+            wanted: A message class, or a value that the message must equal.
+            with_: The reply, an exception to raise, or a function that computes the reply from the message.
+
+        Returns:
+            The probe, for chaining.
         """
         self._scripts.insert(0, (wanted, with_))
         return self
@@ -75,9 +80,17 @@ class Probe(Actor[Any]):
     @overload
     async def expect(self, wanted: T, *, within_s: float = ...) -> T: ...
     async def expect(self, wanted: Any, *, within_s: float = 3.0) -> Any:
-        """The next message, which must be of this class, or equal to this value; waits for it if there is none yet.
+        """Waits for the next message, and checks it.
 
-        Raises ``AssertionError`` if another message is next, or if none has come after ``within_s`` seconds.
+        Args:
+            wanted: A message class, or a value that the message must equal.
+            within_s: The longest wait, in seconds.
+
+        Returns:
+            The message.
+
+        Raises:
+            AssertionError: Another message is next, or none arrived in time.
         """
         __tracebackhide__ = True
         if not await self._has_come(within_s):

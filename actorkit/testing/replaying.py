@@ -86,16 +86,26 @@ def replayed_everywhere(
     entities: Sequence[type[PersistentActor[Any, Any]]] = (),
     dependencies: Sequence[Override] = (),
 ) -> None:
-    """Runs a workflow once, and then its body again from the history, here and in processes with other hash seeds::
+    """Tests that a workflow is deterministic. Call it in a test that is not async.
+
+    ::
 
         def test_transfers_can_be_taken_over() -> None:
             replayed_everywhere(to(transfer, "t").start("ann", "bob", 30), before=ann_has_money)
 
-    ``before``, ``meanwhile`` and ``dependencies`` are those of ``killed_everywhere``. The workflow stands at the top of
-    a module, where another process finds it.
+    The workflow runs once. Its history is then replayed in this process, and in processes with other hash seeds, so
+    define the workflow at the top level of a module.
 
-    Raises ``AssertionError`` where the body comes to other steps, or to the same with other arguments, and says which
-    and on what line; and where it looks at a clock, at randomness, at files or any such thing by itself.
+    Args:
+        start: The call that starts the run.
+        before: As for `killed_everywhere`.
+        meanwhile: As for `killed_everywhere`.
+        entities: As for `ActorSystem`.
+        dependencies: As for `ActorSystem`.
+
+    Raises:
+        AssertionError: A replay takes other steps or passes other arguments, or the workflow function itself uses a
+            clock, randomness or files. The message names the line.
     """
     __tracebackhide__ = True
     call = expected_call(start, 'to(transfer, "t-17").start("ann", "bob", 30)')

@@ -22,8 +22,10 @@ def to(cls: type[A], id: str) -> A: ...
 @overload
 def to(cls: Addressed[S], id: str) -> S: ...
 def to(cls: Any, id: str) -> Any:
-    """A reference to another entity, or to a run, for the calls that a test expects or makes:
-    ``.sends(to(Wallet, "bob").deposit(5))``, ``killed_everywhere(to(transfer, "t-17").start("ann", "bob", 30))``."""
+    """Returns a reference for building calls in tests: `.sends(to(Wallet, "bob").deposit(5))`.
+
+    The first argument is an entity class or a workflow, and `id` is the id of the entity or run.
+    """
     if not isinstance(cls, type):
         return cls.reference(NOWHERE, id)
     entity_type = entity_type_of(cls)

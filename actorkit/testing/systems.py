@@ -44,7 +44,9 @@ ALONE = SystemSettings(
 
 
 class ActorSystems:
-    """Starts systems for one test. The fixture ``actor_system`` is one::
+    """Starts in-memory systems on virtual time for one test. The pytest fixture `actor_system` is an instance.
+
+    ::
 
         async def test_a_pool_remembers(actor_system: ActorSystems) -> None:
             system = await actor_system(Pool)
@@ -53,15 +55,18 @@ class ActorSystems:
             again = await actor_system(Pool, journal=system.store)
             assert await again.get(Pool, "p").free() == 7
 
-    A test may skip up to five years. After that it fails with ``SimulationStuck``, since it probably waits for
-    something that never happens.
+    After five years of virtual time the test fails with `SimulationStuck`, because it probably waits for something that
+    never happens.
+
+    Args:
+        seed: The seed of the systems' randomness.
     """
 
     def __init__(self, seed: int = 0) -> None:
         self.seed = seed
         self.loop = SimulatedLoop(time_max_s=_TIME_MAX_S)
         self.clock = self.loop.world.clock
-        """The clock of the systems; its wall clock may be made to jump."""
+        """The systems' clock. Use its `jump` method to change the wall clock."""
         self._systems: list[ActorSystem] = []
         self._failures: list[JournalFailed] = []
 
@@ -74,11 +79,18 @@ class ActorSystems:
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
     ) -> ActorSystem:
-        """A system that has been started. It is stopped when the test ends, unless the test has done so.
+        """Starts a system, which is stopped when the test ends.
 
-        ``journal`` is a new one in memory unless given; give that of a stopped system to go on where it was.
-        ``dependencies`` replaces dependencies of steps, as in ``[http.override(client)]``.
-        ``schedules`` declares schedules, as it does for ``ActorSystem``.
+        Args:
+            *entities: The entity classes.
+            journal: Defaults to a new in-memory journal. Pass the `store` of a stopped system to simulate a restart.
+            settings: The system's settings.
+            shards: The number of shards.
+            dependencies: Overrides for the dependencies of steps, such as `[http.override(client)]`.
+            schedules: As for `ActorSystem`.
+
+        Returns:
+            The started system.
         """
         number = len(self._systems) + 1
         system = ActorSystem(
@@ -99,10 +111,10 @@ class ActorSystems:
         return system
 
     def run(self, test: Coroutine[Any, Any, R]) -> R:
-        """Runs a test to its end, stops its systems, and looks for what it has left behind.
+        """Runs the coroutine `test`, stops its systems, and returns its result. The pytest plugin calls this.
 
-        Raises what the test raises; else ``AssertionError`` for tasks that still run, for exceptions that nobody has
-        handled, and for a journal that has failed.
+        Raises:
+            AssertionError: The test left running tasks or unhandled exceptions, or its journal failed.
         """
         __tracebackhide__ = True
         try:
@@ -131,7 +143,7 @@ class ActorSystems:
         return left + [f"a journal that has failed: {failure}" for failure in self._failures]
 
     def report(self) -> str:
-        """Tells what is known of the run, for a test that has failed."""
+        """Returns diagnostic text for a failed test."""
         return f"virtual time at the end: {self.loop.now_s:.6f} s"
 
 

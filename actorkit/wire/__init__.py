@@ -1,4 +1,4 @@
-"""Messages between nodes as bytes: declared types in MessagePack, many in one frame with a counter and a MAC."""
+"""The wire format between nodes: MessagePack messages, batched in frames that have a counter and a MAC."""
 
 from actorkit.wire.codec import TAG_MAX_CHARS, Codec
 from actorkit.wire.frames import FrameKind, Opener, Sealer, WireSettings, batch_body, frame_max_bytes

@@ -49,7 +49,11 @@ class _Tagged(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Codec:
-    """The declared message types, and how they are written and read."""
+    """Serializes the declared message types with MessagePack.
+
+    Args:
+        settings: The limits on size and depth.
+    """
 
     def __init__(self, settings: WireSettings = WireSettings()) -> None:  # noqa: B008 - frozen
         self.settings = settings
@@ -69,10 +73,13 @@ class Codec:
         return self._types
 
     def declare(self, message_type: type[msgspec.Struct]) -> None:
-        """Allows messages of this type to be sent and received. Declaring one again changes nothing.
+        """Allows a message type to be sent and received. Declaring it again has no effect.
 
-        Raises ``DeclarationError`` for a type that is no message type, whose tag is taken, or that would admit
-        anything.
+        Args:
+            message_type: A `msgspec.Struct` with `array_like=True` and a tag.
+
+        Raises:
+            DeclarationError: It is not such a struct, its tag is taken, or a field has no concrete type.
         """
         if message_type in self._tags:
             return
@@ -89,9 +96,12 @@ class Codec:
         self._prepared = False
 
     def encode(self, message: msgspec.Struct) -> bytes:
-        """Raises ``UnknownMessage``, ``MessageTooLarge``, or ``UndecodableMessage`` for what MessagePack cannot hold.
+        """Serializes a `message`. Its fields are validated only by the receiver.
 
-        Fields are not validated here but where they are read.
+        Raises:
+            UnknownMessage: Its type is not declared.
+            MessageTooLarge: It exceeds `WireSettings.message_max_bytes`.
+            UndecodableMessage: MessagePack cannot represent a field.
         """
         tag = self._tags.get(type(message))
         if tag is None:
@@ -105,16 +115,28 @@ class Codec:
         return data
 
     def decode(self, data: bytes) -> msgspec.Struct:
-        """One message. Raises ``FrameError`` where the bytes are no MessagePack, else as ``decode_batch`` lists."""
+        """Deserializes one message from `data`.
+
+        Raises:
+            FrameError: The data is not MessagePack.
+            WireError: The message is of an unknown type, is too large, or does not match its type.
+        """
         self._walk.over(data)
         if not self._prepared:
             self._prepare()
         return self._decoded(data)
 
     def decode_batch(self, body: bytes | memoryview) -> tuple[list[msgspec.Struct], Sequence[WireError]]:
-        """The messages of a MessagePack array, in order; and why any others are missing from them.
+        """Deserializes a MessagePack array of messages.
 
-        Raises ``FrameError`` where the whole is no such array.
+        Args:
+            body: The encoded array.
+
+        Returns:
+            The valid messages in order, and an error for each of the others.
+
+        Raises:
+            FrameError: The body is not a MessagePack array.
         """
         self._walk.over(body)
         if not self._prepared:

@@ -51,18 +51,20 @@ _ARRAY16_MAX = 0xFFFF
 
 
 class WireSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits on messages and frames. The same on every node: what one may send the others must take."""
+    """Size limits for messages between nodes. Use the same values on all nodes."""
 
     message_max_bytes: int = (1 << 20) + (1 << 16)
-    """One encoded message: at least 64 KiB more than the journal's largest payload, since that may travel. What a peer
-    can make us hold at once is this, plus ``batch_max_bytes``, per connection."""
+    """The maximum size of one encoded message. It must be at least 64 KiB more than the journal's largest payload. Each
+    connection may buffer this much plus `batch_max_bytes`.
+    """
 
     batch_max_bytes: int = 1 << 18
-    """The size of a frame from which further messages go in the next one. Larger: less overhead, and a heartbeat waits
-    longer behind it (256 KiB take 2 ms at 1 Gbit/s). A larger single message travels in a frame of its own."""
+    """The frame size at which further messages start a new frame. A larger message gets a frame of its own. Larger
+    frames have less overhead and delay heartbeats (256 KiB take 2 ms at 1 Gbit/s).
+    """
 
     depth_max: int = 12
-    """The depth to which the declared types of a message may nest. Deeper data than is declared is never built."""
+    """The maximum nesting depth of a message's declared types."""
 
 
 class FrameKind(IntEnum):
@@ -83,12 +85,12 @@ _KINDS = {int(kind): kind for kind in FrameKind}
 
 
 def frame_max_bytes(settings: WireSettings) -> int:
-    """No honest frame is larger."""
+    """Returns the size of the largest valid frame under these `settings`."""
     return HEADER_BYTES + 5 + settings.message_max_bytes + settings.batch_max_bytes
 
 
 def batch_body(payloads: Sequence[bytes]) -> bytes:
-    """One array of encoded messages."""
+    """Joins the encoded messages in `payloads` into one MessagePack array."""
     count = len(payloads)
     if count == 1:
         return b"\x91" + payloads[0]
@@ -133,18 +135,18 @@ def _keyed(key: bytes) -> blake2b | None:
 
 
 class Sealer:
-    """Makes the frames of one direction of a session."""
+    """Numbers and authenticates the outgoing frames of a session."""
 
     __slots__ = ("_counter", "_keyed", "_version")
 
     def __init__(self, version: int, key: bytes) -> None:
-        """``key`` is empty in a session without a secret."""
+        """Takes the protocol `version` and the session's `key`, which is empty if there is no secret."""
         self._version = version
         self._keyed = _keyed(key)
         self._counter = 0
 
     def seal(self, kind: FrameKind, body: bytes = b"") -> bytes:
-        """The next frame. They must be sent in this order, all of them."""
+        """Returns the next frame, of this `kind` and with this `body`. All frames must be sent, in order."""
         prefix = _PREFIX.pack(self._version, kind, 0, self._counter)
         self._counter += 1
         if self._keyed is None:
@@ -156,7 +158,7 @@ class Sealer:
 
 
 class Opener:
-    """Reads the frames of one direction of a session."""
+    """Verifies the incoming frames of a session, given its protocol `version`, its `key` and the `settings`."""
 
     __slots__ = ("_counter", "_keyed", "_limit", "_version")
 
@@ -167,7 +169,7 @@ class Opener:
         self._limit = frame_max_bytes(settings)
 
     def open(self, frame: bytes) -> tuple[FrameKind, memoryview]:
-        """The kind and the body of the next frame. Raises ``FrameError`` where it is not that."""
+        """Returns the kind and body of the next `frame`. Raises `FrameError` if it is invalid or out of order."""
         if len(frame) > self._limit:
             raise FrameError(
                 f"A frame of {len(frame)} bytes exceeds the limit of {self._limit}. Use the same WireSettings on all "

@@ -145,7 +145,7 @@ class Dispatcher:
             return None
         step, why = job.step, ""
         if step.is_abandoned and step.is_needed:
-            why = storable(f"{step.key} was abandoned, and goes on because its compensation needs its result")
+            why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
         elif step.is_abandoned:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
         return Activity(storable(step.label), job.attempt, job.error, why, failures=job.failed)
@@ -284,10 +284,13 @@ class Dispatcher:
         job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
     def _give_up(self, job: _Job) -> None:
-        why = f"{job.step.name} has failed {job.failed} times, at last with {job.error}"
+        why = f"{job.step.name} has failed {job.failed} times, most recently with {job.error}"
         if job.interrupted > 1:
-            failures = f", and has failed {job.failed} times, at last with {job.error}" if job.failed else ""
-            why = f"{job.step.name} was interrupted {job.interrupted} times, as by the end of its process{failures}"
+            failures = f", and has failed {job.failed} times, most recently with {job.error}" if job.failed else ""
+            why = (
+                f"{job.step.name} was interrupted {job.interrupted} times, for example by a crash of its "
+                f"process{failures}"
+            )
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
         self._finish(job, refusal=refusal_as_stored(StepFailed(storable(why))))
 
@@ -357,7 +360,9 @@ class Dispatcher:
         if error is None:
             self._finish(job, job.step.reply.encode(answer.result()))
         elif isinstance(error, IdempotencyKeyReused):
-            self._hold(job, f"{job.step.key} is asked with other arguments than before: {error}", error)
+            self._hold(
+                job, f"Non-determinism: {job.step.key} is called with other arguments than before. {error}", error
+            )
         elif isinstance(error, Rejected):
             self._finish(job, refusal=refusal_as_stored(error))
         else:
@@ -489,7 +494,7 @@ class Dispatcher:
             if not job.is_stopped:
                 # The step has had its effect. Another attempt would repeat that, and fail in the same way.
                 what = "rejection" if isinstance(reply, Rejected) else "result"
-                self._hold(job, f"the {what} of {step.key} cannot be stored: {error}", error)
+                self._hold(job, f"The {what} of {step.key} cannot be stored: {error}", error)
                 return
             stored = b"", _ABANDONED
         self._finish(job, *stored)

@@ -210,7 +210,10 @@ class Execution(Follower):
         step: Step[Any] | None = None
         if outcome.is_time:
             if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
-                raise Unfit("the code does not sleep where it slept before")
+                raise Unfit(
+                    "Non-determinism: the history has a timer here, but the code does not sleep. Restore the code, or "
+                    "branch on run.version."
+                )
         elif outcome.is_cancel:
             self._wind_up()
             self._is_cancelled_late = not main.cancel()
@@ -270,7 +273,9 @@ class Execution(Follower):
             try:
                 step.value = step.reply.decode(outcome.reply)
             except UNDECODABLE as error:
-                raise Unfit(f"the result of {step.key} does not fit the type declared now: {error}") from error
+                raise Unfit(
+                    f"The stored result of {step.key} does not match its current return type: {error}"
+                ) from error
             if not future.done():
                 future.set_result(step.value)
         if step.settled is not None:
@@ -296,9 +301,15 @@ class Execution(Follower):
 
     def _unfit(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
         if step is not None:
-            return f"{step.key} is asked with other arguments than the first time"
+            return (
+                f"Non-determinism: {step.key} is called with other arguments than the first time. Restore the code, or "
+                "branch on run.version."
+            )
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
-        return f"the journal has an outcome of {outcome.key}, and the code waits for {waits}"
+        return (
+            f"Non-determinism: the history has an outcome of {outcome.key}, but the code waits for {waits}. Restore "
+            "the code, or branch on run.version."
+        )
 
     def _run_body(self) -> None:
         try:
@@ -318,9 +329,11 @@ class Execution(Follower):
             call.close()
             raise Closed
         if call.progress != "made":
-            raise RuntimeError(f"{call!r} was awaited, sent or closed before: make another one")
+            raise RuntimeError(
+                f"{call!r} was already awaited, sent or closed. Call the method again to make a new call."
+            )
         if call.key is not None:
-            raise TypeError(f"{call!r} is a step of a workflow, which has a key of its own: give it none")
+            raise TypeError(f"{call!r} is a workflow step, which has an idempotency key of its own. Remove the key.")
         signature = call.handler.signature
         step = self.begin_step(f"{call.pid}.{call.handler.name}", signature.digest(call.args), call, signature.reply)
         call.progress = "queued"
@@ -335,7 +348,10 @@ class Execution(Follower):
             raise Closed
         loop = self.loop
         if body_loop() is not loop:
-            raise RuntimeError(f"{name} belongs to the body of a workflow, and was asked for outside of it")
+            raise RuntimeError(
+                f"{name} was called outside of its workflow function. Call it only there, and not in a step or after "
+                "the run."
+            )
         if isinstance(work, FunctionCall) and work.attempts is not None:
             # An interrupted attempt can only be counted if the stored history leads to this step.
             self.rests_on = self.told
@@ -403,7 +419,9 @@ class Execution(Follower):
         if self.committed:
             call.close()
             entry.drop()
-            raise RuntimeError("after commit() there is no way back: await the step without an undo")
+            raise RuntimeError(
+                "run.do() cannot be used after commit(), because no compensation runs then. Await the step directly."
+            )
         self._claim = entry
         self.compensations.stack.append(entry)
         result = await call
@@ -432,7 +450,9 @@ class Execution(Follower):
             self.ending = Failed(error)
             return
         elif self.committed:
-            self.ending = Failed(RuntimeError(f"it was refused after commit(), when there was no way back: {refusal}"))
+            self.ending = Failed(
+                RuntimeError(f"The run was rejected after commit(), so it cannot be compensated: {refusal}")
+            )
             return
         else:
             ending = BodyRefused(refusal)

@@ -42,6 +42,7 @@ class Part(NamedTuple):
     offset: int
     """The part's number within its channel, from 0."""
     value: Any
+    """The published value."""
 
 
 class ChannelParts(msgspec.Struct, frozen=True):

@@ -312,7 +312,7 @@ async def test_what_is_asked_for_by_name_is_known_or_refused_with_the_reason(nod
             handler.signature.decode(bad)
     with pytest.raises(ConfigurationError, match=r"no handler 'nonsense' in the program of node .*, only at_version,"):
         region.handler("account", "nonsense")
-    with pytest.raises(ConfigurationError, match="no persistent actor of the name 'nonsense'"):
+    with pytest.raises(ConfigurationError, match="no entity class named 'nonsense'"):
         region.handler("nonsense", "put")
 
 

@@ -69,7 +69,7 @@ async def test_runs_that_do_not_fit_a_release_are_held_with_nothing_done_until_o
         await asyncio.sleep(60)
     assert done == []
     status = await system.get(second, ids[0]).status()
-    assert "outcome of ship#1, and the code waits for ship_it#1" in status.why
+    assert "outcome of ship#1, but the code waits for ship_it#1" in status.why
     await system.stop()
 
     system = await actor_system(first.runs, journal=journal)

@@ -49,7 +49,7 @@ async def test_another_about_on_replay_holds_the_run(actor_system, monkeypatch):
     await reaches(run, "waiting")
     monkeypatch.setitem(globals(), "names", ["eve"])
     await run.signal(Approval())
-    assert "greet#1 is asked with other arguments" in (await reaches(run, "held")).why
+    assert "greet#1 is called with other arguments" in (await reaches(run, "held")).why
 
 
 @workflow(name="closures-failing")

@@ -153,7 +153,7 @@ async def test_an_abandoned_step_goes_on_if_its_compensation_needs_the_result(ac
     run = (await actor_system()).get(race, "r")
     await run.start(needs_result=True)
     await asyncio.sleep(50)
-    assert "slow#2 was abandoned, and goes on" in (await run.status()).why
+    assert "slow#2 was abandoned, but keeps running" in (await run.status()).why
     await run.result()
     assert effects == ["winner", "loser", "not loser"]
 

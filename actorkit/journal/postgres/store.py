@@ -63,10 +63,13 @@ _APPENDS_WAITING_MAX: Final = 64
 
 
 class PostgresJournal:
-    """A whole ``Store`` in one schema of a database. It may be opened again after ``close``.
+    """A `Store` in one schema of a PostgreSQL database. It may be opened again after `close`.
 
-    ``schema`` overrides the URL's ``?schema=``; the default is ``actorkit``. ``password`` is called for each new
-    connection, for passwords that rotate or expire.
+    Args:
+        url: A `postgresql://` URL or a libpq connection string.
+        schema: The schema. Overrides `?schema=` in the URL; the default is `actorkit`.
+        settings: Pool sizes, timeouts and limits.
+        password: A function that returns the password for each new connection, for passwords that rotate.
     """
 
     removes_records = True
@@ -129,11 +132,15 @@ class PostgresJournal:
 
     @property
     def generation(self) -> int:
-        """Grows while the journal is open, too: with each promotion, restore or major upgrade."""
+        """Increases with each promotion, restore or major upgrade, even while the journal is open."""
         return self._pool.servers.lineage.generation
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Opens it as the protocol says; raises ``ConfigurationError`` for what is no journal, or a newer one."""
+        """Opens the store as `KeptStore.open` describes, with `shards` and `copy_of`.
+
+        Raises:
+            ConfigurationError: The schema holds something other than a journal, or a journal of another version.
+        """
         await self.close()
         self._has_origins = False
         pool = self._pool = self._new_pool()
@@ -188,7 +195,7 @@ class PostgresJournal:
             raise self._no_journal()
 
     async def upgrade(self) -> None:
-        """Brings the tables to this program's version, in one transaction; nodes of the version before may run."""
+        """Migrates the tables in one transaction. Nodes of the previous version may keep running."""
 
         async def upgrade(connection: Connection) -> None:
             setup = self._setup(connection)

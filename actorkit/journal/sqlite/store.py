@@ -70,7 +70,12 @@ _SNAPSHOTS_AT_ONCE = 256
 
 
 class SqliteJournal:
-    """A whole ``Store`` in a SQLite file. It may be opened again after ``close``."""
+    """A `Store` in a SQLite file. It may be opened again after `close`.
+
+    Args:
+        file: The database file. It is created if it does not exist.
+        settings: Timeouts and limits.
+    """
 
     removes_records = True
 
@@ -105,12 +110,19 @@ class SqliteJournal:
 
     @property
     def file(self) -> Path:
-        """The database file; SQLite keeps ``-wal`` and ``-shm`` beside it, and we ``-lock``, ``-lock-gate`` and a
-        ``-member-`` for each member."""
+        """The database file.
+
+        Next to it are SQLite's `-wal` and `-shm` files, and actorkit's `-lock`, `-lock-gate` and `-member-*` files.
+        """
         return self._file
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Opens it as the protocol says; a file that is no journal, or a newer one, raises ``ConfigurationError``."""
+        """Opens the store as `KeptStore.open` describes, with `shards` and `copy_of`.
+
+        Raises:
+            ConfigurationError: The file is not a journal, or a newer release wrote it.
+            JournalUnavailable: The file cannot be opened.
+        """
         if sqlite3.sqlite_version_info < _SQLITE_OLDEST:
             raise ConfigurationError(
                 f"SQLite {sqlite3.sqlite_version} is too old. Use a Python that has SQLite 3.37.1 or newer."

@@ -1,7 +1,7 @@
-"""Checkers: was what the callers saw, and what the journal holds, right?
+"""Checks that the replies to callers and the contents of the journal are correct.
 
-They judge what a run left behind and know nothing of how it ran, so they work on a simulation and on real processes
-alike. Each returns what it found rather than raising it. After a run::
+The checkers read only a run's records, so they work for simulations and for real processes. Each returns its findings
+instead of raising them. The letters name the invariants in ``docs/explanation/guarantees.md``. After a run::
 
     history = recorder.history(seed=seed, ran=command)        # what callers did and were told
     contents = await read_contents(store)                     # what the store holds
@@ -16,7 +16,7 @@ alike. Each returns what it found rather than raising it. After a run::
     ]
     assert all(verdict.ok for verdict in verdicts) and not violations, render(verdicts, violations)
 
-``python -m actorkit.testing.checkers history.jsonl --model package.module:Model`` judges a recorded history.
+``python -m actorkit.testing.checkers history.jsonl --model package.module:Model`` checks a recorded history.
 """
 
 from actorkit.testing.checkers.bounds import Reading, check_limits

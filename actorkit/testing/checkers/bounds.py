@@ -12,7 +12,13 @@ __all__ = ["Reading", "check_limits"]
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """The size of something at a moment."""
+    """One measurement of a size, such as the length of a queue.
+
+    Attributes:
+        at_us: The time of the measurement.
+        name: What was measured.
+        value: The measured size.
+    """
 
     at_us: int
     name: str
@@ -20,7 +26,15 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 def check_limits(readings: Iterable[Reading], limits: Mapping[str, float]) -> list[Violation]:
-    """No reading may be above the limit of its name; only the largest one is told of."""
+    """Checks that no measurement exceeds its limit.
+
+    Args:
+        readings: The measurements.
+        limits: The limit for each name.
+
+    Returns:
+        One violation for each exceeded limit, with the largest reading.
+    """
     largest: dict[str, Reading] = {}
     for reading in readings:
         if reading.value > limits.get(reading.name, float("inf")):

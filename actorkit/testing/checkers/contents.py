@@ -23,7 +23,7 @@ _PAGE: Final = 1_000
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """All of a store, or what a test makes up instead."""
+    """The whole contents of a store, as `read_contents` returns them."""
 
     capabilities: Capabilities
     logs: dict[int, list[Recorded]]
@@ -36,11 +36,11 @@ class Contents(msgspec.Struct, frozen=True):
     """The positions that retention has removed."""
 
     def records(self, stream: str | None = None) -> list[Recorded]:
-        """The records of one stream, or of all, in the order of the logs."""
+        """Returns the records of one `stream`, or of all streams, in log order."""
         return [record for log in self.logs.values() for record in log if stream is None or record.stream == stream]
 
     def by_stream(self) -> dict[str, list[Recorded]]:
-        """The records of each stream, outcomes too, in the order of the logs."""
+        """Returns the records of each stream, including outcome records, in log order."""
         found: dict[str, list[Recorded]] = {}
         for record in self.records():
             found.setdefault(record.stream, []).append(record)
@@ -48,7 +48,13 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 async def read_contents(store: Store, *, page: int = _PAGE, snapshots_max: int = 100) -> Contents:
-    """Everything that an open store holds. Nothing may be appended meanwhile."""
+    """Reads a whole store into memory.
+
+    Args:
+        store: An open store. Nothing may be appended to it meanwhile.
+        page: The number of records per read.
+        snapshots_max: The maximum number of snapshots to read for each stream.
+    """
     status = {each.shard: each for each in await store.status()}
     logs: dict[int, list[Recorded]] = {}
     for shard in status:

@@ -38,12 +38,12 @@ class HistoryError(ValueError):
 
 
 class Outcome(enum.Enum):
-    """The end of an operation for its caller."""
+    """How an operation ended, from its caller's point of view."""
 
     REPLIED = "replied"
-    """Answered with a reply: it has taken effect."""
+    """The caller got a reply, so the operation took effect."""
     REJECTED = "rejected"
-    """Refused by the actor: that is an answer too, and must have been right."""
+    """The entity rejected the operation. The model must agree with the rejection."""
     NOT_EXECUTED = "not_executed"
     """``Overloaded`` or ``Unavailable``: it must never take effect."""
     UNKNOWN = "unknown"
@@ -56,7 +56,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     number: int
     """The operation's number within the history, from 1."""
     client: str
-    """The caller: it does one thing after the other, unless it says otherwise by overlapping operations."""
+    """The name of the caller."""
     entity: str
     """The persistence id as text, as in ``pool/p1``."""
     name: str
@@ -64,27 +64,27 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     arguments: tuple[Any, ...] = ()
     """The arguments as the handler takes them, in order; plain values."""
     key: str | None = None
-    """The idempotency key. It is scoped to the entity: where keys are scoped to the call too, put the call into it."""
+    """The idempotency key, scoped to the entity. If your keys are also scoped to the call, include its name."""
     command_id: str | None = None
-    """The id that the journal knows the command by, where the caller can tell."""
+    """The command's id in the journal, if the caller knows it."""
     invoked_us: int
     invoked_order: int = 0
-    """The place among all that happened in the same microsecond, where the recorder knows it; else 0."""
+    """Orders the invocations and completions within one microsecond; 0 if unknown."""
     completed_us: int | None = None
-    """The time when the caller heard of its end; ``None``: never."""
+    """When the caller learned the outcome, or `None` if it never did."""
     completed_order: int = 0
     outcome: Outcome = Outcome.UNKNOWN
     value: Any = None
-    """The reply; of a refusal ``{"code", "details"}``; otherwise what is known of the reason, as text."""
+    """The reply, `{"code", "details"}` for a rejection, or the error's text."""
 
     @property
     def code(self) -> str | None:
-        """The code of the refusal, where it is one."""
+        """The rejection's code, or `None` if the operation was not rejected."""
         return self.value["code"] if self.outcome is Outcome.REJECTED else None
 
     @property
     def details(self) -> Mapping[str, Any]:
-        """The details of the refusal, where it is one."""
+        """The rejection's details."""
         return self.value.get("details", {}) if self.outcome is Outcome.REJECTED else {}
 
     @property
@@ -94,7 +94,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def ended(self) -> tuple[int, int] | None:
-        """The time when it surely was over, or ``None`` where it may take effect at any later time."""
+        """The time by which the operation was over, or `None` if it may still take effect at any later time."""
         if self.completed_us is None or self.outcome is Outcome.UNKNOWN:
             return None
         return self.completed_us, self.completed_order
@@ -107,12 +107,12 @@ class _Header(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """Operations in the order of their numbers, and what made them."""
+    """The operations of one test run, in the order of their numbers."""
 
     operations: tuple[Operation, ...]
     seed: int | None = None
     ran: str = ""
-    """The command that ran, and repeats it, if there is one."""
+    """The command line that repeats the run, if any."""
 
     def lines(self) -> Iterator[str]:
         """Yields the history as JSON lines, each with its line feed."""
@@ -123,7 +123,7 @@ class History(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_lines(cls, lines: Iterable[str | bytes]) -> History:
-        """Reads what ``lines`` wrote. Raises ``HistoryError`` at the first line that is not as it must be."""
+        """Parses the `lines` that `History.lines` wrote. Raises `HistoryError` at the first invalid line."""
         numbered = ((number, line) for number, line in enumerate(map(_without_mark, lines), 1) if line.strip())
         first = next(numbered, None)
         if first is None:
@@ -178,7 +178,7 @@ def plain(value: Any) -> Any:
 
 
 class Recorder:
-    """Takes down what callers do and hear. Reads no clock: say what time it is.
+    """Records calls and their outcomes. It reads no clock, so pass the time to each method.
 
     ::
 
@@ -190,8 +190,11 @@ class Recorder:
             raise
         recorder.replied(number, reply, at_us=now_us())
 
-    What is never completed ends as an unknown outcome. The order of its calls is the order of events within one
-    microsecond, so that virtual time loses nothing.
+    An operation that is never completed has an unknown outcome. Within one microsecond, the order of these calls
+    counts, so no ordering is lost on virtual time.
+
+    Args:
+        operations_max: The maximum number of operations.
     """
 
     def __init__(self, *, operations_max: int = 1_000_000) -> None:
@@ -219,7 +222,23 @@ class Recorder:
         key: str | None = None,
         command_id: str | None = None,
     ) -> int:
-        """A caller sends something; returns its number, for one of the other methods to name later."""
+        """Records the start of a call.
+
+        Args:
+            client: The caller's name.
+            entity: The entity, as `type/id`.
+            name: The command or query.
+            arguments: The arguments, in order.
+            at_us: The current time in microseconds.
+            key: The idempotency key, if any.
+            command_id: The command's id in the journal, if known.
+
+        Returns:
+            The operation's number, for the method that records its outcome.
+
+        Raises:
+            OverflowError: The history is full.
+        """
         if len(self._operations) >= self._operations_max:
             raise OverflowError(f"the history has {self._operations_max} operations: that is what it may hold")
         self._order += 1
@@ -241,19 +260,26 @@ class Recorder:
         return number
 
     def replied(self, number: int, value: Any, *, at_us: int) -> None:
+        """Records that operation `number` returned `value` at the time `at_us`."""
         self._complete(number, Outcome.REPLIED, plain(value), at_us)
 
     def rejected(self, number: int, code: str, details: Mapping[str, Any], *, at_us: int) -> None:
+        """Records that operation `number` was rejected with `code` and `details` at the time `at_us`."""
         self._complete(number, Outcome.REJECTED, {"code": code, "details": plain(dict(details))}, at_us)
 
     def not_executed(self, number: int, why: str, *, at_us: int) -> None:
+        """Records that operation `number` was not executed, with the cause `why`, at the time `at_us`."""
         self._complete(number, Outcome.NOT_EXECUTED, why, at_us)
 
     def unknown(self, number: int, why: str, *, at_us: int) -> None:
+        """Records that the outcome of operation `number` is unknown, with the cause `why`, at the time `at_us`."""
         self._complete(number, Outcome.UNKNOWN, why, at_us)
 
     def failed(self, number: int, error: BaseException, *, at_us: int) -> None:
-        """Records an error. Anything but the errors that promise something counts as an unknown outcome."""
+        """Records that operation `number` raised `error` at the time `at_us`.
+
+        Any error other than `Rejected`, `Overloaded` and `Unavailable` counts as an unknown outcome.
+        """
         if isinstance(error, Rejected):
             self.rejected(number, error.code, error.details, at_us=at_us)
         elif isinstance(error, Overloaded | Unavailable):
@@ -275,19 +301,19 @@ class Recorder:
         )
 
     def history(self, *, seed: int | None = None, ran: str = "") -> History:
-        """All of it up to now; what has not ended yet is of unknown outcome."""
+        """Returns the history so far, labelled with `seed` and the command line `ran`. Pending outcomes are unknown."""
         return History(tuple(self._operations), seed, ran)
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """A checker's finding: the promise that is broken, where, and the evidence."""
+    """A checker's finding: which guarantee is broken, where, and how."""
 
     invariant: str
     """The letter of the invariant (A to I, as in ``docs/explanation/guarantees.md``), or the promise (P1 to P13)."""
     subject: str
     """The subject: an entity, a shard, a node."""
     what: str
-    """The fault, in a sentence that says what was expected too."""
+    """A description of what was found and what was expected."""
 
     def __str__(self) -> str:
         return f"[{self.invariant}] {self.subject}: {self.what}"

@@ -30,7 +30,15 @@ _KEYS_WINDOW_US: Final = 24 * 3600 * 1_000_000
 
 
 def audit_journal(contents: Contents, *, keys_window_us: int = _KEYS_WINDOW_US) -> list[Violation]:
-    """F: what can be seen of the journal alone. A key may act again after ``keys_window_us``."""
+    """Checks that the journal is consistent in itself (invariant F).
+
+    Args:
+        contents: The journal's contents.
+        keys_window_us: The time after which an idempotency key may take effect again.
+
+    Returns:
+        The violations.
+    """
     violations = [
         violation for shard in contents.logs for violation in _check_log(shard, contents.logs[shard], contents)
     ]
@@ -141,10 +149,17 @@ def check_acknowledged(
     entities: Collection[str] | None = None,
     complete: bool = True,
 ) -> list[Violation]:
-    """I: what callers were told, against what is stored.
+    """Checks the outcomes that callers saw against the journal (invariant I).
 
-    ``refusals_decided_anew``: codes of refusals that are not stored (``remembered=False``). ``entities``: the streams
-    that the history is about; by default those that occur in it. ``complete``: nobody else has used keys on them.
+    Args:
+        contents: The journal's contents.
+        history: The recorded operations.
+        refusals_decided_anew: The codes of rejections that are not stored (`remembered=False`).
+        entities: The entities to check. Defaults to those in the history.
+        complete: Whether the history has every call with an idempotency key to those entities.
+
+    Returns:
+        The violations.
     """
     operations = history.operations if isinstance(history, History) else tuple(history)
     by_entity: dict[str, list[Operation]] = {}
@@ -239,11 +254,17 @@ def _stored(outcome: StoredOutcome) -> Any:
 def check_snapshots(
     contents: Contents, entity_types: Iterable[EntityType], *, may_go_back: bool = False
 ) -> list[Violation]:
-    """P7: every snapshot that recovery would use is what the events up to it add up to.
+    """Checks that each usable snapshot equals the state that its events give (guarantee P7).
 
-    Damaged ones and those that other code has made are left alone: recovery does so too. One of an event that the
-    journal does not have was let out before it was durable, unless the store ``may_go_back`` (a restore, an unsynced
-    tail).
+    Snapshots that are damaged or were made by other code are skipped, as in recovery.
+
+    Args:
+        contents: The journal's contents.
+        entity_types: The entity types to check.
+        may_go_back: Allow snapshots of events that the journal lacks, as after a restore or a lost unsynced tail.
+
+    Returns:
+        The violations.
     """
     types = {entity_type.name: entity_type for entity_type in entity_types}
     violations: list[Violation] = []

@@ -32,25 +32,26 @@ class Verdict(enum.Enum):
     LINEARIZABLE = "linearizable"
     WRONG = "not linearizable"
     GAVE_UP = "gave up"
-    """Neither: the steps were used up."""
+    """The search used up its steps without a result."""
 
 
 class EntityVerdict(msgspec.Struct, frozen=True):
-    """The verdict on one entity's part of a history: can it be explained?"""
+    """Whether the operations on one entity are linearizable."""
 
     entity: str
     verdict: Verdict
     operations: int
     steps: int
-    """The number of times that the model was asked."""
+    """The number of model steps that the search took."""
     order: list[int]
-    """The numbers of the operations in an order that explains everything, where there is one."""
+    """The operation numbers in an order that explains every reply, if there is one."""
     wrong: WrongHistory | None = None
     contradictions: list[Violation] = []
     """Contradictions between the answers under one idempotency key."""
 
     @property
     def ok(self) -> bool:
+        """Whether the operations are linearizable and free of contradictions."""
         return self.verdict is Verdict.LINEARIZABLE and not self.contradictions
 
 
@@ -61,10 +62,16 @@ def check_linearizable(
     steps_max: int = _STEPS_MAX,
     only: Callable[[Operation], bool] | None = None,
 ) -> list[EntityVerdict]:
-    """A verdict for each entity in the history, in the order of their names.
+    """Checks each entity's operations against a sequential model.
 
-    ``model`` is for all entities, or by entity type; entities of other types are left alone. ``only`` picks the
-    operations that are promised to be linearizable: leave out reads of a read model. ``steps_max`` is for each entity.
+    Args:
+        history: The recorded operations.
+        model: One model for all entities, or a model for each entity type. Other types are skipped.
+        steps_max: The maximum number of model steps for each entity.
+        only: Selects the operations to check. Leave out reads of a read model, which are not linearizable.
+
+    Returns:
+        A verdict for each entity, sorted by name.
     """
     parts: dict[str, list[Operation]] = {}
     for operation in history.operations if isinstance(history, History) else history:
@@ -81,7 +88,8 @@ def check_linearizable(
 def check_entity(
     entity: str, operations: Iterable[Operation], model: Model[Any], *, steps_max: int = _STEPS_MAX
 ) -> EntityVerdict:
-    """The verdict on one entity's operations."""
+    """Checks the `operations` of one `entity` against `model`, in at most `steps_max` steps, and returns the
+    verdict."""
     effects, contradictions = effects_of(operations, model)
     found = search(effects, model, steps_max=steps_max)
     verdict = {True: Verdict.LINEARIZABLE, False: Verdict.WRONG, None: Verdict.GAVE_UP}[found.linearizable]

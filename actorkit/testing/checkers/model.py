@@ -32,33 +32,38 @@ S = TypeVar("S", bound=Hashable)
 
 
 class Model(Protocol[S]):
-    """Subclass it; ``initial`` and ``step`` are enough. States are immutable and hashable.
+    """A sequential specification of an entity. Subclass it and implement `initial` and `step`.
 
-    For states that hold much, ``PersistentMap`` keeps a step cheap.
+    States must be immutable and hashable. For large states, `PersistentMap` keeps each step cheap.
     """
 
     reads: frozenset[str] = frozenset()
-    """Names of the operations that never change the state. Saying so makes checking fast and reports short."""
+    """The names of the operations that never change the state. Listing them speeds up the search."""
     refusals_decided_anew: frozenset[str] = frozenset()
-    """Codes of refusals that are not remembered under an idempotency key (``remembered=False``)."""
+    """The codes of rejections that are not stored with an idempotency key (`remembered=False`)."""
 
     def initial(self) -> S:
-        """The state of an entity that nobody has asked for anything."""
+        """Returns the state of a new entity."""
         ...
 
     def step(self, state: S, operation: Operation) -> Collection[S]:
-        """The states that the entity may be in after it has executed the operation in ``state`` and given this answer.
+        """Applies one operation. Operations that were not executed are never passed in.
 
-        None of them: it cannot have answered that. For ``Outcome.UNKNOWN``, which says nothing of the answer: every
-        state that the execution may have led to; that it did not happen at all is not the model's business. A refusal
-        (``Outcome.REJECTED``) leaves the state as it is. Operations that were not executed never come here.
+        Args:
+            state: The state before the operation.
+            operation: The operation, with its outcome and reply.
+
+        Returns:
+            The possible states afterwards, or none if this reply is impossible. A rejection leaves the state unchanged.
+            For `Outcome.UNKNOWN`, return every state that executing the operation could give; the checker covers the
+            case that it did not run.
         """
         ...
 
     def describe(self, state: S) -> str:
-        """The state, for a report."""
+        """Formats a `state` for a report."""
         return repr(state)
 
     def expected(self, state: S, operation: Operation) -> str:
-        """Returns the right answer in words, for a report; empty: not said."""
+        """Describes the correct reply to `operation` in `state`, for a report. May return an empty string."""
         return ""

@@ -59,7 +59,11 @@ class _MapVersion:
 
 
 class PersistentMap(_MapVersion, Mapping[K, V]):
-    """Hashable; keys and values must be too. ``set`` and ``without`` give the next version."""
+    """An immutable, hashable mapping with cheap updates. Keys and values must be hashable.
+
+    Args:
+        items: The initial contents.
+    """
 
     __slots__ = ()
 
@@ -69,10 +73,12 @@ class PersistentMap(_MapVersion, Mapping[K, V]):
         self.digest = sum(map(hash, held.items())) & _HASH_MASK
 
     def set(self, key: K, value: V) -> PersistentMap[K, V]:
+        """Returns a copy in which `key` has `value`."""
         old = self.here().get(key, _ABSENT)
         return self if old is not _ABSENT and old == value else self._next(key, old, value)
 
     def without(self, key: K) -> PersistentMap[K, V]:
+        """Returns a copy without `key`."""
         old = self.here().get(key, _ABSENT)
         return self if old is _ABSENT else self._next(key, old, _ABSENT)
 

@@ -30,12 +30,12 @@ class Seen(msgspec.Struct, frozen=True):
 
     @classmethod
     def all_of(cls, node: str, entries: Mapping[str, Any], *, at_us: int = 0) -> list[Seen]:
-        """All entries of a view's ``items()`` at this moment."""
+        """Returns an observation for each of the `entries` (a view's `items()`) on `node` at the time `at_us`."""
         return [cls(node, key, entry.version, plain(entry.value), at_us) for key, entry in entries.items()]
 
 
 def check_seen(seen: Iterable[Seen]) -> list[Violation]:
-    """Per node and key versions never go back, and a version has one value, on whatever node."""
+    """Checks the observations in `seen`: no node's version goes back, and each version has one value everywhere."""
     violations: list[Violation] = []
     newest: dict[tuple[str, str], Seen] = {}
     values: dict[tuple[str, int], Seen] = {}
@@ -53,7 +53,16 @@ def check_seen(seen: Iterable[Seen]) -> list[Violation]:
 
 
 def check_converged(node: str, entries: Mapping[str, Any], published: Mapping[str, tuple[int, Any]]) -> list[Violation]:
-    """A view's ``items()`` after healing, against what ``read_published`` makes of the journal."""
+    """Checks that a view has converged, once all faults have ended.
+
+    Args:
+        node: The node's name, for the report.
+        entries: The view's `items()`.
+        published: The result of `read_published`.
+
+    Returns:
+        The violations.
+    """
     shown = {each.key: (each.version, each.value) for each in Seen.all_of(node, entries)}
     violations: list[Violation] = []
     for key in sorted({*shown, *published}):
@@ -73,7 +82,17 @@ def check_converged(node: str, entries: Mapping[str, Any], published: Mapping[st
 async def read_published(
     store: Store, entity_type: EntityType, view: str, *, page: int = 1_000
 ) -> dict[str, tuple[int, Any]]:
-    """Reads what every entity of a type publishes under this name, by its events; ``None`` for a value: nothing."""
+    """Computes the published values from the journal.
+
+    Args:
+        store: An open store.
+        entity_type: The entity type.
+        view: The name of the published method.
+        page: The number of records per read.
+
+    Returns:
+        The version and value of each entity, by id. The value is `None` if the entity publishes nothing.
+    """
     published: dict[str, tuple[int, Any]] = {}
     after = ""
     while names := await store.streams(entity_type.name, after=after, limit=page):

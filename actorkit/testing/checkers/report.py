@@ -21,7 +21,7 @@ _STATES_SHOWN: Final = 3
 
 
 def render(verdicts: Iterable[EntityVerdict], violations: Iterable[Violation] = ()) -> str:
-    """A summary, and a report of everything that is not all right."""
+    """Formats `verdicts` and `violations` as a summary, followed by a report on each failure."""
     verdicts = list(verdicts)
     by_verdict = {kind: sum(each.verdict is kind for each in verdicts) for kind in Verdict}
     said = ", ".join(f"{count} {kind.value}" for kind, count in by_verdict.items() if count) or "nothing to check"

@@ -96,7 +96,7 @@ async def logs_of(store: Store) -> list[list[Recorded]]:
 
 @pytest.mark.asyncio
 class JournalCrashSpec(StoreSpec):
-    """Tests of what every durable ``Store`` has after a crash. A subclass gives the fixtures ``make`` and ``crash``."""
+    """The crash tests that every durable `Store` must pass. Subclass it and define the fixtures `make` and `crash`."""
 
     @pytest.fixture
     def crash(self) -> CrashStore:

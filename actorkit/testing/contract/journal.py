@@ -62,7 +62,7 @@ PAYLOADS = (
 
 @pytest.mark.asyncio
 class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
-    """Tests of what every ``Store`` does. A subclass gives the fixture ``make``."""
+    """The tests that every `Store` must pass. Subclass it and define the fixture `make`."""
 
     # ------------------------------------------------------------------------------------------------------- opening
 

@@ -41,7 +41,10 @@ def some_append(
     outcome: bytes | None = None,
     forms: tuple[EventForm, ...] = (),
 ) -> Append:
-    """An append of one event, or of the given payloads, at a time that grows with ``expected``."""
+    """Builds an `Append` for tests, with one event for each of the `payloads`, or one default event.
+
+    The other arguments set the fields of the same names. The default time grows with `expected`.
+    """
     return Append(
         shard=shard,
         epoch=epoch,
@@ -59,7 +62,7 @@ def some_append(
 def outcome_of(
     expected: int, outcome: bytes, *, key: str, stream: str = "pool/a", shard: int = 0, epoch: int = 1, time_us: int = 0
 ) -> Append:
-    """The outcome alone of a command that emitted nothing."""
+    """Builds an `Append` that stores an `outcome` and no events. The arguments set the fields of the same names."""
     return Append(
         shard=shard,
         epoch=epoch,
@@ -86,7 +89,7 @@ def owing(
     settles: Settlement | None = None,
     lanes: tuple[Lane, ...] = (),
 ) -> Append:
-    """An append without events: messages, reminders, a settlement, lanes."""
+    """Builds an `Append` that changes only the outbox. The arguments set the fields of the same names."""
     return Append(
         shard=shard,
         epoch=epoch,
@@ -104,13 +107,13 @@ def owing(
 
 
 async def take_shards(store: Store, shards: Sequence[int], *, owner: str = OWNER) -> list[Acquired | Held]:
-    """Makes the owner a member, unless it is one, and acquires the shards for it."""
+    """Makes `owner` a member of `store` if necessary, acquires `shards` for it, and returns the results."""
     await store.announce(owner, b"", joins=True)
     return await store.acquire(shards, owner=owner)
 
 
 class StoreSpec:
-    """The common parts of specs of stores. A subclass gives the fixture ``make``."""
+    """The base class of the store test suites. Subclasses define the fixture `make`."""
 
     @pytest.fixture
     def make(self) -> MakeStore:

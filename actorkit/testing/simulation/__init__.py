@@ -1,6 +1,6 @@
-"""The simulated world: nodes, their journal store, the network and everything that goes wrong, from one seed.
+"""Deterministic simulation of nodes, their store, the network and faults. One seed determines a whole run.
 
-``World`` is where to begin; ``swarm`` makes plans of faults. ``SimulatedLoop`` alone is asyncio on virtual time.
+Start with `World`. `swarm` generates fault plans. `SimulatedLoop` alone is asyncio on virtual time.
 """
 
 from actorkit.testing.simulation.clients import Client

@@ -143,10 +143,9 @@ class _Waiting:
 
 
 class Client:
-    """Calls entities through whichever of the nodes it takes to; made by ``World.client``.
+    """A simulated client, created by `World.client`.
 
-    For each entity it stays with one node, and goes on to the next where that does not answer. Implements
-    ``CallTarget``.
+    It sends all calls for one entity through the same node, and moves to the next node if that one does not respond.
     """
 
     def __init__(
@@ -173,17 +172,17 @@ class Client:
         network.listen(self.name, self._receive, process=process, refused=self._refused)
 
     def get(self, cls: type[A], id: str) -> A:
-        """A reference to an entity, as ``ActorSystem.get`` gives it."""
+        """Returns a reference to the entity of `cls` with this `id`, like `ActorSystem.get`."""
         declared = entity_type_of(cls)
         return cast("A", EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers))
 
     @property
     def next_command_id(self) -> str:
-        """The id that the next call will have, for whoever takes down what is sent."""
+        """The command id that the next call will have, for recording it."""
         return f"{self.name}-{self._numbers + 1}"
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """Sends a call; its future ends in a reply or in an error below ``CallError``."""
+        """Sends a `call`, and returns a future for its reply or `CallError`."""
         if call.progress != "made":
             raise RuntimeError(f"{call!r} was awaited before: make another one")
         call.command_id = self.next_command_id

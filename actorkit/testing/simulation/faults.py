@@ -20,19 +20,19 @@ _LASTS_MAX_S = 10.0
 
 
 class FaultKind(msgspec.Struct, frozen=True):
-    """One way in which things go wrong."""
+    """A kind of fault that the simulation can inject."""
 
     numbers: tuple[int, ...]
     """Kept for compatibility. Identify a kind by its name in ``CATALOGUE``."""
     intensity: str
     """The meaning of the intensity, from 0 to 1."""
     hits: str
-    """The kind of target: ``node``, ``store`` (or a node's way to it), ``links``."""
+    """The kind of target: `node`, `store` (or a node's connection to it), or `links`."""
     nodes_min: int = 1
     lasts_min_s: float = 0.02
-    """The time that it lasts at least: what is rarely met needs time."""
+    """The minimum duration, so that a fault that rarely triggers has time to do so."""
     in_swarm: bool = True
-    """True if ``swarm`` draws it by itself."""
+    """Whether `swarm` chooses this kind by default."""
 
 
 CATALOGUE: dict[str, FaultKind] = {
@@ -83,23 +83,26 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     start_s: float
     duration_s: float
     target: str = ""
-    """A node's name, or empty: all of them."""
+    """The name of the affected node, or empty for all nodes."""
     intensity: float = 0.5
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
-    """All that goes wrong in a run, and when the world is healed."""
+    """The faults of one run, and the time at which they all end."""
 
     faults: tuple[Fault, ...] = ()
     heal_at_s: float = 0.0
-    """The time from which nothing goes wrong any more, whatever the faults say."""
+    """The time at which all faults end, regardless of their durations."""
 
     def encode(self) -> bytes:
+        """Returns the plan as JSON."""
         return msgspec.json.encode(self)
 
     @classmethod
     def decode(cls, data: bytes | str) -> FaultPlan:
-        """Raises ``msgspec.ValidationError`` where it is none, or names a kind that does not exist."""
+        """Parses a plan from the JSON in `data`. Raises `msgspec.ValidationError` if it is invalid or has an unknown
+        kind.
+        """
         plan = msgspec.json.decode(data, type=cls)
         unknown = {fault.kind for fault in plan.faults} - CATALOGUE.keys()
         if unknown:
@@ -116,10 +119,15 @@ def swarm(
     share: float = 0.2,
     each_max: int = 3,
 ) -> FaultPlan:
-    """A plan of some kinds of faults, each ``share`` likely to be among them, with a few faults of each.
+    """Generates a fault plan from a random subset of the fault kinds (swarm testing).
 
-    ``kinds`` restricts it to some, or admits those that are not drawn by themselves. The world is healed after
-    ``duration_s``.
+    Args:
+        seed: Determines the plan.
+        nodes: The names of the nodes.
+        duration_s: The time after which all faults end.
+        kinds: The kinds to choose from. This can include kinds that are not chosen by default.
+        share: The probability that a kind is included.
+        each_max: The maximum number of faults of each included kind.
     """
     random = stream(seed, "faults")
     faults: list[Fault] = []

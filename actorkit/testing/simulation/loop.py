@@ -50,23 +50,23 @@ _CANCELLED_KEPT = 64
 
 
 class SimulatedLoop(BareLoop):
-    """Runs scheduled calls in the order of their virtual times, and calls of one time in the order of scheduling."""
+    """An asyncio event loop on virtual time. Callbacks with the same time run in the order of their scheduling."""
 
     def __init__(self, *, time_max_s: float = float("inf")) -> None:
         """``time_max_s`` is the virtual time after which a run counts as stuck."""
         self.escapes: list[SimulationEscape] = []
-        """Everything that has reached for the real world; a run that has any fails."""
+        """Every attempt to use a real clock, socket, thread or file. Any entry fails the run."""
         self.now_s = 0.0
-        """True time: what no process knows exactly."""
+        """The true virtual time. The clocks of simulated machines may differ from it."""
         self.steps = 0
         self.crumbs = bytearray()
-        """Time, process and number of each call that ran: what makes the hash of a run."""
+        """The time, process and number of each callback that ran. The run's hash is computed from them."""
         self.on_crumbs: Callable[[bytearray], None] = bytearray.clear
-        """Called with ``crumbs`` every now and then, and has to empty them."""
+        """Called periodically with `crumbs`, which it must empty."""
         self.unhandled: list[dict[str, Any]] = []
-        """Reports that asyncio would have logged: exceptions that nobody looked at."""
+        """The unhandled exceptions that asyncio would have logged."""
         self.world = Process("world", 0, MachineClock(self._true_s))
-        """The process of the run itself, and of all that is no simulated process; its clock shows true time."""
+        """The process of the test itself. Its clock shows the true time."""
         self.current = self.world
         """The process whose call is running."""
         self._processes = 1
@@ -96,18 +96,18 @@ class SimulatedLoop(BareLoop):
     # ------------------------------------------------------------------------------------------------------ processes
 
     def new_process(self, name: str, clock: MachineClock | None = None) -> Process:
-        """A process that is alive and has nothing to do yet."""
+        """Creates an idle process with this `name`, on the machine that has `clock`."""
         process = Process(name, self._processes, clock or MachineClock(self._true_s))
         self._processes += 1
         return process
 
     def new_clock(self, *, started_s: float = 0.0, booted_s: float = 0.0) -> MachineClock:
-        """The clocks of a machine, which survive its processes."""
+        """Creates the clocks of a machine. `started_s` and `booted_s` are as for `MachineClock`."""
         return MachineClock(self._true_s, started_s=started_s, booted_s=booted_s)
 
     @contextmanager
     def inside(self, process: Process) -> Generator[None]:
-        """Gives to that process what is scheduled within."""
+        """Assigns everything that is scheduled in the `with` block to `process`."""
         before, self.current = self.current, process
         try:
             yield
@@ -115,12 +115,12 @@ class SimulatedLoop(BareLoop):
             self.current = before
 
     def start_in(self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
-        """Runs a coroutine as the process's own, with nothing of the caller's context."""
+        """Runs `coroutine` as a task of `process` with this `name`, in an empty context."""
         with self.inside(process):
             return Context().run(asyncio.Task, coroutine, loop=self, name=name)
 
     def call_in(self, process: Process, delay_s: float, callback: Callable[..., object], *args: Any) -> ScheduledCall:
-        """Calls back in that process after so much true time: how one process reaches another."""
+        """Calls `callback(*args)` in `process` after `delay_s` seconds of true time."""
         call = self._new_call(process, callback, args, Context(), 0.0)
         heappush(self._timers, (self.now_s + delay_s, call.number, call))
         return call
@@ -335,7 +335,7 @@ class SimulatedLoop(BareLoop):
             self._ready.append(heappop(timers)[2])
 
     def waiting(self) -> list[str]:
-        """One line for each task that has not ended: its process where that is known, its name, where it waits."""
+        """Returns one line for each unfinished task: its process if known, its name, and where it waits."""
         lines: list[str] = []
         for task in asyncio.all_tasks(self):
             stack = task.get_stack(limit=1)
@@ -353,7 +353,7 @@ class SimulatedLoop(BareLoop):
         return self._closed
 
     def close(self) -> None:
-        """Throws away whatever has not ended, without a trace: it is no longer of this world."""
+        """Closes the loop, and silently discards unfinished tasks."""
         if self._running:
             raise RuntimeError("Cannot close a running event loop")
         if self._closed:

@@ -31,9 +31,10 @@ Refused = Callable[[str, bytes], None]
 
 
 class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The speed of the network when nothing is wrong with it."""
+    """The latency of the simulated network without faults."""
 
     delay_s: tuple[float, float] = (0.000_2, 0.003)
+    """The range from which each message's delay is drawn, in seconds."""
 
 
 class NetworkFaults:
@@ -49,7 +50,7 @@ class NetworkFaults:
 
 
 class Network:
-    """All links of a world."""
+    """The simulated network between all machines of a `World`."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class Network:
 
     @property
     def machines(self) -> list[str]:
-        """The machines where somebody listens, or has listened."""
+        """The machines on which a process listens or has listened."""
         return list(dict.fromkeys(map(_machine, self._listeners)))
 
     def listen(
@@ -84,9 +85,17 @@ class Network:
         self._listeners[address] = (process or self._loop.current, receive, refused)
 
     def send(self, source: str, target: str, message: bytes, *, connection: int = 0, may_repeat: bool = True) -> int:
-        """Sends it on its way; whether it arrives nobody knows. ``may_repeat``: it may arrive twice.
+        """Sends a message, which faults may lose, delay or duplicate.
 
-        Within a connection other than 0 order is kept. Returns how many copies there are on the way, at least one.
+        Args:
+            source: The sender's address.
+            target: The receiver's address.
+            message: The data.
+            connection: Messages with the same non-zero number stay in order.
+            may_repeat: Whether the message may be duplicated.
+
+        Returns:
+            The number of copies in flight, at least one.
         """
         random, faults = self._random, self.faults
         self.sent += 1
@@ -140,16 +149,14 @@ class Network:
     # ---------------------------------------------------------------------------------------------------------- links
 
     def cut(self, source: str, target: str, why: str = "partition") -> None:
-        """Cuts the link between two machines in this direction, until it is mended as often as it was cut.
+        """Cuts the link from `source` to `target`, until each cut has been undone with `mend`.
 
-        What is on its way is lost.
-
-        ``why`` is the kind of fault that counts what is lost as its own.
+        Messages in flight are lost, and are counted under the fault kind `why`.
         """
         self.faults.cut.setdefault((source, target), []).append(why)
 
     def mend(self, source: str, target: str, why: str = "partition") -> None:
-        """Takes back one ``cut``, for the same reason."""
+        """Undoes one `cut` with the same `source`, `target` and `why`."""
         reasons = self.faults.cut.get((source, target), [])
         if why in reasons:
             reasons.remove(why)

@@ -31,17 +31,22 @@ _REMOTING_PORT = 9080
 
 
 class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
-    """The settings of every node: what runs on it."""
+    """The program and settings of every simulated node."""
 
     entities: Sequence[type[PersistentActor[Any, Any]]] = ()
+    """The entity classes."""
     singletons: Sequence[type[PersistentActor[Any, Any]]] = ()
     """Deprecated, like ``ActorSystem(singletons=...)``."""
     shards: int = 8
+    """The number of shards."""
     system: SystemSettings = SystemSettings()
+    """The settings of each node's `ActorSystem`."""
     restart_s: tuple[float, float] = (0.05, 1.0)
-    """The time after which a process that has ended by itself is started again by whatever watches over it."""
+    """The delay before a process that exited by itself is restarted, as by a supervisor."""
     dependencies: Sequence[Override] = ()
+    """As for `ActorSystem`."""
     schedules: Mapping[str, SchedulePlan] | None = None
+    """As for `ActorSystem`."""
 
 
 class _System(ActorSystem):
@@ -52,7 +57,7 @@ class _System(ActorSystem):
 
 
 class Node:
-    """A machine with its clocks, and the process that runs on it at the moment."""
+    """A simulated machine, with its clocks and its current process."""
 
     def __init__(
         self, name: str, settings: NodeSettings, seed: int, store: SimulatedStore, network: Network, trace: WorldTrace
@@ -71,17 +76,17 @@ class Node:
             started_s=self._random.random() * 1000, booted_s=self._random.random() * 100_000
         )
         self.process: Process = self._loop.new_process(name, self.clock)
-        """The newest one; it may be dead."""
+        """The most recent process, which may be dead."""
         self.process.kill()
         self.system: ActorSystem | None = None
         """The system that runs on the node while it is up."""
         self.doors: list[Door] = []
         self.left = False
-        """True if the node is stopping, or has stopped, in an orderly way."""
+        """Whether the node is stopping or has stopped gracefully."""
 
     @property
     def up(self) -> bool:
-        """True if it takes calls, as far as anybody can see from outside."""
+        """Whether the node accepts calls."""
         return self.process.alive and self.system is not None
 
     def start(self) -> None:
@@ -145,7 +150,7 @@ class Node:
             self._loop.call_in(self._loop.world, delay_s, self.start)
 
     def crash(self, why: str) -> None:
-        """Kills the process. ``start`` starts another one."""
+        """Kills the process, and notes `why` in the trace. `start` starts a new one."""
         if self.process.alive:
             self._trace.note(f"{self.name}: dies, {why}")
             self._loop.crash(self.process)
@@ -153,7 +158,7 @@ class Node:
             self.system = None
 
     def leave(self) -> None:
-        """Stops in an orderly way. ``start`` starts it again, once it has stopped."""
+        """Stops the node gracefully. Once it has stopped, `start` starts it again."""
         system, process = self.system, self.process
         if system is not None and process.alive and not self.left:
             self.left = True

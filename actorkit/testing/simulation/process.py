@@ -30,15 +30,16 @@ class ProcessState(Enum):
 
 
 class MachineClock:
-    """The clocks of one machine, which all run at the same wrong rate. Implements ``actorkit._util.clock.Clock``.
+    """The clocks of one simulated machine, which all drift at the same rate. Implements `actorkit.clock.Clock`.
 
-    Three clocks as on Linux: ``monotonic_s`` is what the loop's timers go by and stands still while the machine is
-    suspended, ``lease_s`` goes on then, ``wall_us`` may be set to anything.
+    There are three, as on Linux. `monotonic_s` drives the loop's timers, and stops while the machine is suspended.
+    `lease_s` keeps running then. `wall_us` can jump.
     """
 
     def __init__(self, true_s: Callable[[], float], *, started_s: float = 0.0, booted_s: float = 0.0) -> None:
-        """``true_s`` reads the time that nobody in the simulation knows; ``started_s`` and ``booted_s`` are where the
-        two steady clocks start."""
+        """`true_s` returns the true time. `started_s` and `booted_s` are the initial values of the two monotonic
+        clocks.
+        """
         self._true_s = true_s
         self._since_s = true_s()
         self._monotonic_s = started_s
@@ -60,7 +61,7 @@ class MachineClock:
         return self._wall_us + int((self._true_s() - self._since_s) * self.rate * 1e6)
 
     def true_at(self, monotonic_s: float) -> float:
-        """The first true time at which ``monotonic_s`` shows at least this. Right until the rate changes."""
+        """Returns the first true time at which the clock reaches `monotonic_s`, at the current rate."""
         if self.rate == 1.0 and self._monotonic_s == self._since_s:
             return monotonic_s
         true_s = self._since_s + (monotonic_s - self._monotonic_s) / self.rate
@@ -74,7 +75,7 @@ class MachineClock:
         self.rate = rate
 
     def jump(self, seconds: float) -> None:
-        """Sets the wall clock."""
+        """Moves the wall clock by `seconds`."""
         self._wall_us += int(seconds * 1e6)
 
     def sleep(self) -> None:
@@ -149,7 +150,7 @@ class ScheduledCall(asyncio.TimerHandle):
 
 
 class Process:
-    """The process that a scheduled call belongs to. Made by ``SimulatedLoop.new_process``."""
+    """A simulated process, which owns scheduled callbacks. Create one with `SimulatedLoop.new_process`."""
 
     __slots__ = (
         *("at_step", "clock", "deferred", "grave", "holds", "name", "number"),
@@ -168,13 +169,12 @@ class Process:
         self.deferred: deque[ScheduledCall] = deque()
         """The calls that came while it was paused, in order."""
         self.grave: list[Any] = []
-        """Objects that a dead process holds: kept until the end, since Python runs cleaning-up code of what it throws
-        away."""
+        """The objects of a dead process. They are kept until the run ends, so that their finalizers do not run."""
         self.holds = 0
         """The number of pauses that have not been resumed."""
         self.paused_since_s = 0.0
         self.paused_s = 0.0
-        """The time for which it has been paused, all told."""
+        """The total time for which the process has been paused."""
 
     def kill(self) -> None:
         """Ends a process that has done nothing yet; others are crashed by their loop."""

@@ -12,12 +12,12 @@ __all__ = ["SeededRandomness", "stream"]
 
 
 def stream(seed: int, name: str) -> random.Random:
-    """The stream of that name in the run of that seed."""
+    """Returns an independent random generator that is determined by `seed` and `name`."""
     return random.Random(int.from_bytes(blake2b(f"{seed}/{name}".encode(), digest_size=16).digest(), "big"))  # noqa: S311
 
 
 class SeededRandomness:
-    """Implements ``actorkit._util.clock.Randomness``."""
+    """A deterministic `actorkit.clock.Randomness` that draws from the generator `stream`."""
 
     def __init__(self, stream: random.Random) -> None:
         self._stream = stream

@@ -40,27 +40,32 @@ Span = tuple[float, float]
 
 
 class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The speed of the store, and the duties that it neglects."""
+    """The latencies of the simulated store, and switches that break its guarantees to test the checkers."""
 
     travel_s: Span = (0.000_1, 0.001)
-    """A request's way to the store, and an answer's way back."""
+    """The latency of a request to the store, and of its response."""
     read_s: Span = (0.000_1, 0.002)
+    """The duration of a read."""
     write_s: Span = (0.000_2, 0.002)
+    """The duration of a write."""
     sync_s: Span = (0.000_5, 0.008)
+    """The duration of a sync to disk."""
     timeout_s: float = 5.0
-    """The time after which an unanswered call fails at the caller; as uncertain, if it is a write."""
+    """The time after which an unanswered call fails. The outcome of a write is then unknown."""
     append_timeout_s: float = 30.0
     """The same for appends, for which the group-commit writer has a time limit of its own."""
     payload_max_bytes: int = 1 << 20
+    """The maximum size of a record's payload."""
     sync: bool = True
-    """Off: a write is acknowledged at once, and synced a while later."""
+    """If false, a write is acknowledged at once and synced later."""
     sync_later_s: float = 1.0
+    """The delay of that sync."""
     fence: bool = True
-    """Off: appends under an old epoch are stored."""
+    """If false, appends with an outdated epoch are stored."""
     expect: bool = True
-    """Off: appends that expect another sequence are stored."""
+    """If false, appends that expect another sequence number are stored."""
     settle: bool = True
-    """Off: appends are stored although what they settle is gone, so that messages and reminders may act twice."""
+    """If false, a message or reminder can be acknowledged twice, and so take effect twice."""
 
 
 class StoreFaults:
@@ -126,7 +131,7 @@ class StoreRequest:
 
 
 class SimulatedStore:
-    """The machine. All nodes of a world share it."""
+    """The simulated database server that all nodes of a `World` share."""
 
     def __init__(
         self,
@@ -154,7 +159,7 @@ class SimulatedStore:
         self.syncs = 0
         self.note = note
         self.on_crash: Callable[[], None] = lambda: None
-        """Called when it has crashed by itself; whoever sets this has to ``start`` it again."""
+        """Called when the store has crashed by itself. The callback must `start` it again."""
         self._random = random
         self.secret = random.randbytes(32)
         self._process = loop.new_process("store")
@@ -433,11 +438,11 @@ class SimulatedStore:
         self.start()
 
     def steal(self, shards: list[int], *, owner: str) -> None:
-        """Declares the owners of these shards gone, although they are not, and takes all that they have:
-        two now believe they own it.
+        """Declares the live owners of `shards` failed and gives all their shards to `owner`, so that ownership is
+        split.
 
-        Whoever it is writes nothing, and is never heard of again. So the others leave it what it has until it has stood
-        still for as long as the leases last on which the former owners still answer from memory.
+        The new owner never writes or sends a heartbeat. The other nodes take the shards back once its lease has
+        expired.
         """
         statuses = self.disk.read("status", (), {})
         victims = {statuses[shard].owner for shard in shards} - {""}

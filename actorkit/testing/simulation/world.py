@@ -52,7 +52,7 @@ _EXPECTED = frozenset({"journal.failed", "entity.recovery_failed"})
 
 
 class World(Machines):
-    """One run. Make it, ``run`` it once, and look at what it has found."""
+    """One simulation run. Create it, call `run` once, and then inspect `findings`."""
 
     def __init__(
         self,
@@ -67,14 +67,26 @@ class World(Machines):
         lines_kept: int = 200,
         repeat: str = "",
     ) -> None:
-        """``repeat`` is the command that runs this again, for reports; ``lines_kept`` of the trace stay readable."""
+        """Creates the world.
+
+        Args:
+            seed: Determines the whole run.
+            node: The program and settings of each node.
+            nodes: The number of nodes.
+            plan: The faults to inject.
+            store: The store's latencies.
+            network: The network's latency.
+            time_max_s: The virtual time after which the run counts as stuck.
+            lines_kept: The number of trace lines that are kept for `report`.
+            repeat: The command line that repeats this run, for reports.
+        """
         super().__init__(seed, store, network, time_max_s=time_max_s, lines_kept=lines_kept)
         self.plan = plan
         self.repeat = repeat
         self.store.on_crash = self._store_crashed
         self.add_nodes(nodes, node)
         self.complaints: list[str] = []
-        """Errors that were logged and are not due to the faults, also those that are allowed."""
+        """The logged errors that no fault explains, including allowed ones."""
         self._allowed: list[re.Pattern[str]] = []
         self._deadline_s = node.system.persistence.deadline_default_s
         self._store_random = stream(seed, "store/restart")
@@ -82,10 +94,17 @@ class World(Machines):
     # -------------------------------------------------------------------------------------------------------- running
 
     def run(self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
-        """Starts the nodes, then the plan, runs ``story`` to its end, and throws everything away.
+        """Starts the nodes and the fault plan, runs a scenario, and then discards the simulation.
 
-        Raises what ``story`` raises, ``SimulationEscape`` if something reached for the real world (also where that
-        was caught), and ``SimulationStuck`` if it would never end.
+        Args:
+            story: An async function that takes the world.
+
+        Returns:
+            The result of `story`.
+
+        Raises:
+            SimulationEscape: The code used a real clock, socket, thread or file, even if it caught the error.
+            SimulationStuck: The run can never finish.
         """
         collecting = gc.isenabled()
         # A collection at another moment would run finalizers at another moment.
@@ -123,11 +142,11 @@ class World(Machines):
             await asyncio.sleep(_POLL_S)
 
     async def healed(self) -> None:
-        """Waits until the plan's faults have had their time. Then they all have ended, and whatever was down is up."""
+        """Waits until the fault plan is over and all nodes are up again."""
         await self.sleep_until(self.heal_at_s)
 
     async def sleep_until(self, true_s: float) -> None:
-        """Sleeps until so much true time has passed since the beginning."""
+        """Sleeps until `true_s` seconds of true time have passed since the start."""
         future = self.loop.create_future()
         process = self.loop.current
         call = self.loop.call_in(process, max(0.0, true_s - self.loop.now_s), future.set_result, None)
@@ -139,14 +158,14 @@ class World(Machines):
     # ------------------------------------------------------------------------------------------------------- clients
 
     def client(self, name: str, *, nodes: Sequence[str] = ()) -> Client:
-        """A new client, with a process of its own, of these nodes or of all. It begins with one of its own choice."""
+        """Creates a client with this `name` in a process of its own. It calls the given `nodes`, or all nodes."""
         names = list(nodes) or [node.name for node in self.nodes]
         first = int(stream(self.seed, name).random() * len(names))
         process = self.loop.new_process(name)
         return Client(self.loop, self.network, process, names, first=first, deadline_s=self._deadline_s)
 
     async def spawn(self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> T:
-        """Runs a coroutine in a process, and waits here for its end."""
+        """Runs `coroutine` in `process` as a task with this `name`, and returns its result."""
         future: Awaitable[T] = self.loop.create_future()
         task = self.loop.start_in(process, coroutine, name=name)
         task.add_done_callback(lambda task: self.loop.call_in(self.loop.world, 0.0, _pass_on, task, future))
@@ -155,15 +174,17 @@ class World(Machines):
     # ------------------------------------------------------------------------------------------------------- findings
 
     def allow_errors(self, pattern: str) -> None:
-        """Allows logged errors in whose line this regular expression is found: they are no findings.
+        """Excludes logged errors from the findings, including earlier ones.
 
-        A line is the event's name, its facts and its exception, as in
-        ``entity.handler_failed handler=reserve entity=pool/p command=c-7 ValueError('...')``. Earlier ones count too.
+        Args:
+            pattern: A regular expression that is searched in lines such as `entity.handler_failed handler=reserve
+                entity=pool/p command=c-7 ValueError('...')`.
         """
         self._allowed.append(re.compile(pattern))
 
     def findings(self) -> list[str]:
-        """Lists what was wrong with the run itself, whatever its operations say. Empty: nothing."""
+        """Returns the problems of the run itself, such as unexpected errors and late replies. Empty if there are
+        none."""
         found = [
             f"an error was logged: {line}"
             for line in self.complaints
@@ -180,11 +201,11 @@ class World(Machines):
 
     @property
     def digest(self) -> str:
-        """The hash of all that has happened: equal for equal runs."""
+        """A hash of the whole run. Equal runs have equal digests."""
         return self.trace.digest
 
     def report(self) -> str:
-        """The last of what has happened, and how to see it again."""
+        """Returns the end of the trace, and the command that repeats the run."""
         return "\n".join([*self.trace.lines, f"seed {self.seed}, trace {self.digest}", self.repeat])
 
     @contextmanager
