@@ -133,7 +133,7 @@ def step(
     step. It cannot be interrupted: a cancellation waits until it returns, and it cannot have ``timeout_s``. A parameter
     with the default ``inject(...)`` gets a dependency, and is not stored.
     """
-    make: Any = partial(StepFunction, name=name, attempts=attempts, timeout_s=timeout_s)
+    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s)
     return make if function is None else make(function)
 
 

@@ -74,6 +74,7 @@ async def test_a_refund_that_is_denied_or_ignored_is_not_paid(start, tmp_path, d
     request = (await anext(run.parts())).value
     if decision is not None:
         await run.signal(decision, about=request["approval"])
+    await asyncio.sleep(86_400)
     assert "not approved" in await run.result()
     assert list(tmp_path.iterdir()) == []
 

@@ -378,6 +378,7 @@ async def test_a_resume_token_is_resolved_by_an_answer(actor_system, runs, answe
         await run.signal(Answer(), about="another token")
     if answer is not None:
         await run.signal(answer, about=tokens[0])
+    await asyncio.sleep(86_400)
     assert said in await run.result()
     assert (len(tokens), "refund 5" in effects) == (1, said == "refunded")
 

@@ -46,6 +46,7 @@ PUBLIC_MODULES = (
     "actorkit.otel",
     "actorkit.problems",
     "actorkit.projection",
+    "actorkit.pydantic_ai",
     "actorkit.readmodel",
     "actorkit.remoting",
     "actorkit.schedules",
