@@ -12,6 +12,7 @@ from actorkit._util.terminal import printable
 from actorkit.cli._compat import drain, members, shards
 from actorkit.cli.console import console
 from actorkit.cli.demo import demo
+from actorkit.cli.diff import diff
 from actorkit.cli.entities import entities, history
 from actorkit.cli.erasure import erase, erasures
 from actorkit.cli.journal import journal
@@ -74,6 +75,7 @@ for command in (
     projection,
     letters,
     journal,
+    diff,
     erase,
     erasures,
 ):

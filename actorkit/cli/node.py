@@ -25,7 +25,7 @@ from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.history import RunHistory
 
-__all__ = ["import_modules", "node"]
+__all__ = ["import_modules", "module_name", "node"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -96,10 +96,10 @@ def node(modules: tuple[str, ...], schedules: str | None, leave_delay_s: float, 
 def import_modules(modules: tuple[str, ...]) -> None:
     """Imports the modules that a user has named. Raises ``click.ClickException``."""
     for module in modules:
-        _import(_module_name(module))
+        _import(module_name(module))
 
 
-def _module_name(given: str) -> str:
+def module_name(given: str) -> str:
     """Accepts ``shop.domain``, and ``shop/domain.py`` as shells complete it."""
     name = ".".join(Path(given.removesuffix(".py")).parts) if "/" in given or Path(given).is_file() else given
     if not all(part.replace("-", "_").isidentifier() for part in name.split(".")):
@@ -130,7 +130,7 @@ def _schedules(given: str) -> Mapping[str, SchedulePlan]:
     module, colon, name = given.partition(":")
     if not colon:
         raise click.BadParameter("Give a module and a name, such as shop.jobs:SCHEDULES.", param_hint="--schedules")
-    _import(module := _module_name(module))
+    _import(module := module_name(module))
     plans = getattr(sys.modules[module], name, None)
     if not isinstance(plans, Mapping):
         raise click.ClickException(f"Module {module} has no dict named {name!r}. Check --schedules.")

@@ -28,9 +28,8 @@ from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, 
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, TOO_LONG, Activity, CancelledBefore, Late, Situation
 from actorkit.workflow.outcomes import CANCELLED, StepOutcome, checked_refusal
 from actorkit.workflow.parts import Channels
-from actorkit.workflow.reading import HistoryReader, replay
+from actorkit.workflow.reading import HistoryReader, prepare, replay
 from actorkit.workflow.records import Began, Phase
-from actorkit.workflow.run import Run
 from actorkit.workflow.saving import Saver
 from actorkit.workflow.services import DriveServices
 from actorkit.workflow.signals import Signals, waiting_for
@@ -190,24 +189,14 @@ class Drive:
 
     def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> Execution:
         """Makes an execution, and runs it until it waits. Raises ``Unfit``."""
-        workflow = self._workflow
-        if began.version > workflow.version:
-            raise Unfit(
-                f"it has version {began.version}, and this node has version {workflow.version} of {workflow.name}: "
-                "it waits for a node with the newer code"
-            )
-        self._saver.key_salt = f"+{began.seed}" if began.salted else ""
-        trace = trace_of_run(self._stream, began.cause)
-        self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
 
         def is_replaying() -> bool:
             return is_trial or (self._has_history and not self.is_live)
 
-        execution = Execution(self._stream, began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
-        try:
-            body = workflow.body(Run(execution, self._pid.id, began.version, began.seed), began.arguments)
-        except TypeError as error:
-            raise Unfit(f"its arguments do not fit the code: {error}") from error
+        execution, body = prepare(self._workflow, self._pid, rules, began, is_replaying)
+        self._saver.key_salt = f"+{began.seed}" if began.salted else ""
+        trace = trace_of_run(self._stream, began.cause)
+        self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:
             self._execution = execution
             execution.on_said = self.channels.say

@@ -72,6 +72,7 @@ __all__ = [
     "Situation",
     "Told",
     "Waits",
+    "situation_of",
 ]
 
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
@@ -199,6 +200,26 @@ class Expiry(msgspec.Struct, frozen=True):
     """The sequence of the deletion; 0: the run is still there."""
     parents: tuple[str, ...] = ()
     """The runs that may still want its result. Retention asks again once they have ended."""
+
+
+def situation_of(state: RunState, version: int) -> Situation:
+    """Returns what a replay needs to know about a run in this state."""
+    return Situation(
+        state.began_at,
+        version,
+        state.told,
+        state.chain,
+        state.committed,
+        state.waits,
+        state.published,
+        state.said,
+        tuple(state.signals),
+        not state.phase or state.is_over,
+        state.rules,
+        state.extended_at,
+        state.rewinds,
+        dict(state.channels),
+    )
 
 
 class RunHistory(
@@ -403,23 +424,7 @@ class RunHistory(
 
     @query
     def situation(self) -> Situation:
-        state = self.state
-        return Situation(
-            state.began_at,
-            self.version,
-            state.told,
-            state.chain,
-            state.committed,
-            state.waits,
-            state.published,
-            state.said,
-            tuple(state.signals),
-            not state.phase or state.is_over,
-            state.rules,
-            state.extended_at,
-            state.rewinds,
-            dict(state.channels),
-        )
+        return situation_of(self.state, self.version)
 
     @command
     def advance(self, to: Advance) -> bool:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, Final
 
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.workflow.causes import trace_of_run
+from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.execution import Execution, Unfit
 from actorkit.workflow.history import RunHistory, Situation
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
 from actorkit.workflow.records import Attempts, Began, Committed, Rewound, Told
+from actorkit.workflow.run import Run
 
-__all__ = ["HistoryReader", "replay"]
+__all__ = ["HistoryReader", "prepare", "replay"]
 
 _PAGE_EVENTS: Final = 1_000
 _TOLD_AT_ONCE: Final = 200
@@ -73,6 +77,23 @@ class HistoryReader:
             self.committed_after = event.after
         elif isinstance(event, Rewound):
             self.attempts.clear()
+
+
+def prepare(
+    workflow: Workflow[Any, Any], pid: PersistenceId, rules: int, began: Began, is_replaying: Callable[[], bool]
+) -> tuple[Execution, Coroutine[Any, Any, Any]]:
+    """Returns a new execution, and the call of the workflow function that it is to run. Raises ``Unfit``."""
+    if began.version > workflow.version:
+        raise Unfit(
+            f"The run has version {began.version}, and this node has version {workflow.version} of {workflow.name}. "
+            "It waits for a node with the newer code."
+        )
+    trace = trace_of_run(str(pid), began.cause)
+    execution = Execution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
+    try:
+        return execution, workflow.body(Run(execution, pid.id, began.version, began.seed), began.arguments)
+    except TypeError as error:
+        raise Unfit(f"The run cannot continue, because its arguments do not fit the code: {error}") from error
 
 
 async def replay(reader: HistoryReader, start: Callable[[Began, bool], Execution]) -> None:

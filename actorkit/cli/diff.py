@@ -1,0 +1,106 @@
+"""The command ``diff``."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import click
+
+from actorkit import logs
+from actorkit._util.terminal import printable, printable_json
+from actorkit.cli.node import module_name
+from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, table_of
+from actorkit.diff.comparing import Comparison, Report
+from actorkit.diff.reading import open_for_reading
+from actorkit.diff.revision import revision
+from actorkit.errors import ActorkitError
+
+__all__ = ["diff"]
+
+
+class _NotCompared(click.ClickException):
+    exit_code = 2
+
+
+@click.command()
+@journal_option
+@click.option("--before", metavar="REV", required=True, help="The deployed code: a Git revision or a directory.")
+@click.option("--after", metavar="REV", default=".", help="The new code. Default: the files in the current directory.")
+@click.option(
+    "--app",
+    "modules",
+    metavar="MODULE",
+    multiple=True,
+    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names.",
+)
+@click.option("--type", "types", metavar="NAME", multiple=True, help="Compare only this entity type or workflow.")
+@click.option("--ignore", metavar="NAME", multiple=True, help="Leave out a type, or a state's field as in Pool.held.")
+@click.option(
+    "--limit", type=click.IntRange(0), default=50, show_default=True, help="How many entities and runs to explain."
+)
+@click.option(
+    "--timeout-s",
+    type=click.FloatRange(0, min_open=True),
+    default=300.0,
+    show_default=True,
+    help="The time that a revision may take for one batch of entities or runs.",
+)
+@as_json
+def diff(
+    journal: str,
+    before: str,
+    after: str,
+    modules: tuple[str, ...],
+    types: tuple[str, ...],
+    ignore: tuple[str, ...],
+    limit: int,
+    timeout_s: float,
+    as_json: bool,
+) -> None:
+    """Replay the journal with two revisions of your code, and list what the new one would change.
+
+    It lists entities whose state would differ, and open runs that the new code would hold. It stores nothing and runs
+    no step. The exit status is 0 without findings, 1 with findings, and 2 if the comparison failed.
+    """
+    names = [module_name(module) for module in modules]
+
+    async def compare() -> Report:
+        async with AsyncExitStack() as opened:
+            store = await open_for_reading(journal)
+            opened.push_async_callback(store.close)
+            old = await opened.enter_async_context(revision(before, journal, names, timeout_s))
+            new = await opened.enter_async_context(revision(after, journal, names, timeout_s))
+            with progress_shown() as bars:
+                return await Comparison(store, old, new, types=types, ignored=ignore, limit=limit, progress=bars).run()
+
+    logs.configure(level="WARNING")
+    try:
+        report = asyncio.run(compare())
+    except (ActorkitError, OSError) as error:
+        raise _NotCompared(printable(str(error), keep_newlines=True)) from error
+    if as_json:
+        click.echo(printable_json(report))
+    else:
+        _print(report)
+    if report.has_findings:
+        raise SystemExit(1)
+
+
+def _print(report: Report) -> None:
+    if report.entities:
+        table = table_of("entity", "version", "event", "field", "before", "after")
+        for each in report.entities:
+            table.add_row(each.entity, str(each.version), each.event, each.field, each.before, each.after)
+        print_table(table)
+    if report.runs:
+        table = table_of("run", "why it would be held")
+        for run in report.runs:
+            table.add_row(run.run, run.why)
+        print_table(table)
+    for line in (*report.problems, *report.notes):
+        click.echo(printable(line))
+    click.echo(
+        f"Entities that would differ: {report.entities_differing:,} of {report.entities_compared:,}. "
+        f"Open runs that would be held: {report.runs_held:,} of {report.runs_compared:,}."
+    )

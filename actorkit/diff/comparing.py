@@ -1,0 +1,239 @@
+"""Compares two revisions over a journal, one bounded batch at a time.
+
+Each entity and run is pinned to the version that it has when its batch is listed, so nodes may keep writing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from functools import reduce
+from operator import getitem
+from typing import Any, Final
+
+import msgspec
+
+from actorkit.diff.messages import Fold, Folded, Replay
+from actorkit.diff.revision import Revision
+from actorkit.errors import ConfigurationError
+from actorkit.journal.browsing import RunSearch, browser_of
+from actorkit.journal.protocols import Store
+from actorkit.journal.removal import newest_origin
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.recovery import recover
+from actorkit.persistence.sealed import with_sealed_hidden
+from actorkit.queries.changes import changes
+from actorkit.workflow.history import RunHistory, Situation, situation_of
+from actorkit.workflow.records import Phase
+
+__all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
+
+_BATCH_STREAMS: Final = 500
+_BATCH_EVENTS: Final = 50_000
+_PAGE_EVENTS: Final = 1_000
+_PROBES_BYTES: Final = 4 << 20
+"""The size of the states that one pass of the search for the first difference compares."""
+_PROBES_MIN, _PROBES_MAX = 8, 10_000
+_VALUE_MAX_CHARS: Final = 200
+_ABSENT: Final = "(absent)"
+_OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
+
+
+class EntityDifference(msgspec.Struct, frozen=True):
+    """An entity whose state would differ, and the event after which the revisions part."""
+
+    entity: str
+    version: int
+    event: str
+    field: str
+    """Empty if one revision cannot apply the event. Its error then takes the place of the value."""
+    before: str
+    after: str
+
+
+class HeldRun(msgspec.Struct, frozen=True):
+    """An open run that the old code replays and the new code does not."""
+
+    run: str
+    why: str
+
+
+class Report(msgspec.Struct):
+    """The result. The lists have the first findings, and the counts all."""
+
+    entities_compared: int = 0
+    events_compared: int = 0
+    runs_compared: int = 0
+    entities_differing: int = 0
+    runs_held: int = 0
+    entities: list[EntityDifference] = []
+    runs: list[HeldRun] = []
+    problems: list[str] = []
+    """Findings that concern a whole type."""
+    notes: list[str] = []
+    """What was left out."""
+
+    @property
+    def has_findings(self) -> bool:
+        return bool(self.entities_differing or self.runs_held or self.problems)
+
+
+class Comparison:
+    """One run of ``actorkit diff``. ``ignored`` holds types and ``Type.field`` names."""
+
+    def __init__(
+        self,
+        store: Store,
+        before: Revision,
+        after: Revision,
+        *,
+        types: Collection[str],
+        ignored: Collection[str],
+        limit: int,
+        progress: Callable[[str, int, int], None],
+    ) -> None:
+        self._store = store
+        self._browser = browser_of(store)
+        self._before, self._after = before, after
+        self._types, self._ignored = set(types), set(ignored)
+        self._limit = limit
+        self._progress = progress
+        self._report = Report()
+
+    async def run(self) -> Report:
+        """Raises ``ConfigurationError`` if a type cannot be compared, and what reading the journal raises."""
+        old, new, report = self._before.code, self._after.code, self._report
+        streams, open_runs = await self._browser.count_streams(), dict[str, int]()
+        for (workflow, phase), count in (await self._store.count_runs()).items():
+            open_runs[workflow] = open_runs.get(workflow, 0) + (count if phase in _OPEN else 0)
+        if unknown := self._types - streams.keys():
+            raise ConfigurationError(f"The journal has no type {min(unknown)!r}. It has: {', '.join(sorted(streams))}.")
+        types = sorted((self._types or streams.keys()) - self._ignored - {*old.built_in})
+        types = [type for type in types if open_runs.get(type) != 0]
+        if lacking := [type for type in types if type not in (*old.entities, *old.workflows)]:
+            absent = f" It has no module {', '.join(old.not_imported)}." if old.not_imported else ""
+            raise ConfigurationError(
+                f"{self._before.name} does not define {', '.join(lacking)}, which the journal has.{absent} Name the "
+                "modules with --app, or leave the types out with --ignore."
+            )
+        report.problems += [
+            f"A node would refuse to start: {each}" for each in new.problems if each not in old.problems
+        ]
+        for type in types:
+            if type not in (new.workflows if type in old.workflows else new.entities):
+                report.problems.append(f"{self._after.name} does not define {type}, which the journal has.")
+            elif type in old.workflows:
+                await self._compare_runs(type, open_runs.get(type, 0))
+            else:
+                await self._compare_entities(type, streams[type])
+        return report
+
+    async def _compare_entities(self, type: str, total: int) -> None:
+        report, done, unreadable = self._report, 0, 0
+        old, new = self._before.code.entities[type], self._after.code.entities[type]
+        fields = [name for name in old if name in new and f"{type}.{name}" not in self._ignored]
+        if one_sided := sorted({*old} ^ {*new}):
+            report.notes.append(
+                f"Not compared, since only one revision has them: {type}.{f', {type}.'.join(one_sided)}."
+            )
+        async for batch in self._batches(type):
+            folded = await self._fold(Fold(type, fields, {stream: [version] for stream, version in batch.items()}))
+            for (stream, version), (one,), (other,) in zip(batch.items(), *folded, strict=True):
+                unreadable += bool(one.error) and not _differ(one, other)
+                if _differ(one, other):
+                    report.entities_differing += 1
+                    if len(report.entities) < self._limit:
+                        report.entities.append(await self._explain(type, fields, stream, version, one, other))
+            report.entities_compared += len(batch)
+            report.events_compared += sum(batch.values())
+            done += len(batch)
+            self._progress(type, done, max(done, total))
+        if unreadable:
+            report.notes.append(f"Neither revision can replay {unreadable:,} of the {type} entities.")
+
+    async def _batches(self, type: str) -> AsyncIterator[dict[str, int]]:
+        """Yields the entities of a type with their versions."""
+        after = ""
+        while rows := await self._browser.find_streams(type, containing="", after=after, limit=_BATCH_STREAMS):
+            after, batch, events = rows[-1].stream, dict[str, int](), 0
+            for row in rows:
+                batch[row.stream], events = row.sequence, events + row.sequence
+                if events >= _BATCH_EVENTS or row is rows[-1]:
+                    yield batch
+                    batch, events = {}, 0
+
+    async def _fold(self, request: Fold) -> tuple[list[list[Folded]], list[list[Folded]]]:
+        asked = (each.ask(request, list[list[Folded]]) for each in (self._before, self._after))
+        one, other = await asyncio.gather(*asked, return_exceptions=True)
+        if isinstance(one, BaseException):
+            raise one
+        if isinstance(other, BaseException):
+            raise other
+        return one, other
+
+    async def _explain(
+        self, type: str, fields: list[str], stream: str, version: int, one: Folded, other: Folded
+    ) -> EntityDifference:
+        """Narrows down where the states part. Comparing large states after each event would take quadratic time."""
+        same = max(await newest_origin(self._store, stream, version, None) - 1, 0) - 1
+        probes = min(max(_PROBES_BYTES // max(len(one.state), len(other.state), 1), _PROBES_MIN), _PROBES_MAX)
+        while version - same > 1:
+            versions = list(range(version - 1, same, -((version - same) // probes + 1)))[::-1]
+            (ones,), (others,) = await self._fold(Fold(type, fields, {stream: versions}))
+            for probe, before, after in zip(versions, ones, others, strict=True):
+                if _differ(before, after):
+                    version, one, other = probe, before, after
+                    break
+                same = probe
+        records = await self._store.read_stream(stream, after=version - 1, limit=1) if version else []
+        event = records[0].type if records else ""
+        if one.error or other.error:
+            return EntityDifference(stream, version, event, "", one.error or "no error", other.error or "no error")
+        return EntityDifference(stream, version, event, *next(_differences(one, other)))
+
+    async def _compare_runs(self, workflow: str, total: int) -> None:
+        report, search, done, held_already = self._report, RunSearch(workflow, _OPEN), 0, 0
+        while entries := await self._browser.newest_runs(search, limit=_BATCH_STREAMS):
+            search = search._replace(before=(entries[-1].begun_us, entries[-1].stream))
+            runs: dict[str, Situation] = {}
+            for entry in entries:
+                found = await recover(self._store, entity_type_of(RunHistory), entry.stream, page_events=_PAGE_EVENTS)
+                if not (situation := situation_of(found.state, found.sequence)).is_over:
+                    runs[entry.stream] = situation
+            reasons = await self._after.ask(Replay(workflow, runs), list[str])
+            held = {stream: why for stream, why in zip(runs, reasons, strict=True) if why}
+            earlier = await self._before.ask(Replay(workflow, {stream: runs[stream] for stream in held}), list[str])
+            for (stream, why), was_held in zip(held.items(), earlier, strict=True):
+                held_already += bool(was_held)
+                report.runs_held += not was_held
+                if not was_held and len(report.runs) < self._limit:
+                    report.runs.append(HeldRun(stream, why))
+            report.runs_compared += len(runs)
+            done += len(entries)
+            self._progress(workflow, done, max(done, total))
+        if held_already:
+            report.notes.append(f"Both revisions hold {held_already:,} of the {workflow} runs.")
+
+
+def _differ(one: Folded, other: Folded) -> bool:
+    if one.error or other.error:
+        return one.version != other.version
+    return one.state != other.state and next(_differences(one, other), None) is not None
+
+
+def _differences(one: Folded, other: Folded) -> Iterator[tuple[str, str, str]]:
+    """Yields the path of each field that differs, with both values."""
+    before, after = (with_sealed_hidden(msgspec.json.decode(each.state)) for each in (one, other))
+    for change in changes(before, after):
+        # The indexes of insertions and removals mean different things on the two sides.
+        is_in_list = change.op in ("insert", "remove") and isinstance(change.path[-1], int)
+        field, *within = path = change.path[:-1] if is_in_list else change.path
+        yield f"{field}{''.join(f'[{part!r}]' for part in within)}", _value_at(before, path), _value_at(after, path)
+
+
+def _value_at(state: Any, path: tuple[str | int, ...]) -> str:
+    try:
+        text = repr(reduce(getitem, path, state))
+    except LookupError:
+        return _ABSENT
+    return text if len(text) <= _VALUE_MAX_CHARS else f"{text[:_VALUE_MAX_CHARS]}..."

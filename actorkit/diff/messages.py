@@ -1,0 +1,73 @@
+"""What the comparing process asks of a revision's process, and the replies. Each is a length and MessagePack."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+from actorkit.workflow.history import Situation
+
+__all__ = ["LENGTH_BYTES", "Fold", "Folded", "Load", "Loaded", "Replay", "Request", "framed"]
+
+LENGTH_BYTES: Final = 8
+
+
+class Load(msgspec.Struct, frozen=True, tag_field="request"):
+    """Imports the code and opens the journal. The reply is ``Loaded``."""
+
+    journal: str
+    root: str
+    """The directory that holds the revision."""
+    path: list[str]
+    """Directories to import from."""
+    checkout: str
+    """The user's working tree. Nothing may be imported from there, unless it is the revision."""
+    modules: list[str]
+    """If empty, those that the journal names."""
+
+
+class Loaded(msgspec.Struct, frozen=True):
+    """What a revision defines."""
+
+    entities: dict[str, list[str]] = {}
+    """The fields of each entity type's state."""
+    workflows: list[str] = []
+    built_in: list[str] = []
+    problems: list[str] = []
+    """Why a node with this code would refuse to start."""
+    not_imported: list[str] = []
+    """Modules that the journal names and the revision lacks."""
+
+
+class Fold(msgspec.Struct, frozen=True, tag_field="request"):
+    """Asks for states. The reply has a list of ``Folded`` for each stream, with one for each version."""
+
+    type: str
+    fields: list[str]
+    versions: dict[str, list[int]]
+    """Ascending, by stream."""
+
+
+class Folded(msgspec.Struct, frozen=True, array_like=True):
+    """A state as JSON, or why the events up to it cannot be applied."""
+
+    state: bytes = b""
+    error: str = ""
+    version: int = 0
+    """The version that cannot be applied."""
+
+
+class Replay(msgspec.Struct, frozen=True, tag_field="request"):
+    """Replays open runs. The reply says for each why it would be held, or has an empty text."""
+
+    workflow: str
+    runs: dict[str, Situation]
+
+
+Request: TypeAlias = Load | Fold | Replay
+
+
+def framed(message: object) -> bytes:
+    data = msgspec.msgpack.encode(message)
+    return len(data).to_bytes(LENGTH_BYTES) + data

@@ -1,0 +1,206 @@
+"""The process of one revision. It folds events and replays runs with that code, and never runs a handler or a step."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from bisect import bisect_right
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Any, BinaryIO, Final, cast
+
+import msgspec
+
+from actorkit import logs
+from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
+from actorkit.diff.reading import open_for_reading
+from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import EventPage, Store
+from actorkit.journal.removal import newest_origin
+from actorkit.persistence import models
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.known_forms import modules_of, read_forms
+from actorkit.sharding.region import declared_types
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.execution import Execution, Failed, Unfit
+from actorkit.workflow.history import Situation
+from actorkit.workflow.reading import HistoryReader, prepare, replay
+from actorkit.workflow.records import Began
+from actorkit.workflow.texts import located_error_text, storable
+
+__all__ = ["main"]
+
+_PAGE_EVENTS: Final = 1_000
+_ACTORKIT: Final = Path(__file__).resolve().parent.parent
+
+
+def main() -> None:
+    """Answers requests on standard input until it ends."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends this process.
+    requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    # The user's code may print or read.
+    os.dup2(2, 1)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    logs.configure(level="ERROR")
+    with asyncio.Runner() as runner:
+        _serve(requests, replies, runner)
+
+
+def _serve(requests: BinaryIO, replies: BinaryIO, runner: asyncio.Runner) -> None:
+    worker = _Worker()
+    while length := requests.read(LENGTH_BYTES):
+        request = msgspec.msgpack.decode(requests.read(int.from_bytes(length)), type=Request)
+        try:
+            if isinstance(request, Load):
+                # No loop runs during the imports, as in the user's own program.
+                modules = runner.run(worker.open(request))
+                reply: object = runner.run(worker.loaded(request, _import(request, modules)))
+            else:
+                reply = runner.run(worker.fold(request) if isinstance(request, Fold) else worker.replay(request))
+            replies.write(framed(("", reply)))
+        except ActorkitError as error:
+            replies.write(framed((storable(str(error)), None)))
+        replies.flush()
+
+
+def _import(request: Load, modules: list[str]) -> list[str]:
+    """Imports the revision's modules. Returns those that the journal names and the revision lacks."""
+    sys.path[:0] = request.path
+    lacking: list[str] = []
+    for name in modules:
+        try:
+            import_module(name)
+        except (Exception, SystemExit) as error:
+            if not isinstance(error, ModuleNotFoundError) or not f"{name}.".startswith(f"{error.name}."):
+                raise ConfigurationError(f"Importing {name} fails with {error!r}.") from error
+            lacking.append(name)
+    for name, module in list(sys.modules.items()):
+        file = _file_of(module)
+        is_library = any(file.is_relative_to(each) for each in (_ACTORKIT, Path(sys.prefix).resolve(), request.root))
+        if request.checkout and file.is_relative_to(request.checkout) and not is_library:
+            raise ConfigurationError(
+                f"{name} was imported from the working tree ({file}), not from the revision. Run the command in the "
+                "directory that contains the top-level package, and commit the file if it is new."
+            )
+    return lacking
+
+
+def _file_of(module: Any) -> Path:
+    return Path(getattr(module, "__dict__", {}).get("__file__") or os.sep).resolve()
+
+
+class _Worker:
+    def __init__(self) -> None:
+        self._store: Store
+        self._types: dict[str, EntityType] = {}
+
+    async def open(self, request: Load) -> list[str]:
+        """Opens the journal, and returns the modules to import."""
+        self._store = await open_for_reading(request.journal)
+        forms = await self._store.read_forms()
+        named = (module for type in sorted({form.type for form in forms.forms}) for module in modules_of(type, forms))
+        return request.modules or list(dict.fromkeys(named))
+
+    async def loaded(self, request: Load, lacking: list[str]) -> Loaded:
+        declared, found = declared_types(()), Loaded(not_imported=lacking)
+        for name, entity_type in declared.items():
+            if entity_type is None:
+                raise ConfigurationError(f"Several classes are named {name!r}. Select one module with --app.")
+            workflow = _workflow_of(entity_type)
+            module = entity_type.cls.__module__ if workflow is None else workflow.function.__module__
+            file = _file_of(sys.modules.get(module))
+            if file.is_relative_to(_ACTORKIT):
+                found.built_in.append(name)
+            elif file.is_relative_to(request.root):
+                self._types[name] = entity_type
+                if workflow is None:
+                    found.entities[name] = list(entity_type.state.__struct_fields__)
+                else:
+                    found.workflows.append(name)
+        try:
+            await read_forms(self._store, declared, owns=True, read_only=True)
+        except EventMismatch as mismatch:
+            found.problems.extend(mismatch.problems)
+        return found
+
+    async def fold(self, request: Fold) -> list[list[Folded]]:
+        entity_type = self._types[request.type]
+        starts = await self._store.read_starts(list(request.versions), limit=_PAGE_EVENTS)
+        return [
+            await self._states(entity_type, request.fields, stream, versions, start.events)
+            for (stream, versions), start in zip(request.versions.items(), starts, strict=True)
+        ]
+
+    async def _states(
+        self, entity_type: EntityType, fields: list[str], stream: str, versions: list[int], page: EventPage | None
+    ) -> list[Folded]:
+        """Folds from the events alone. Snapshots were made by other code."""
+        state, at = entity_type.new_state(), 0
+        found: list[Folded] = []
+        if page is None or page.more:
+            at, page = max(await newest_origin(self._store, stream, versions[0], None) - 1, 0), None
+        try:
+            for version in versions:
+                while at < version:
+                    if page is None or not page.sequences or page.sequences[-1] <= at:
+                        page = await self._store.read_events(stream, after=at, limit=_PAGE_EVENTS)
+                    part = slice(bisect_right(page.sequences, at), bisect_right(page.sequences, version))
+                    events = EventPage(page.sequences[part], page.kinds[part], page.payloads[part], 0, False)
+                    if not events.sequences:
+                        raise ConfigurationError(f"{stream} has lost version {version} meanwhile. Run the diff again.")
+                    entity_type.fold_page(state, stream, events, at)
+                    at = events.sequences[-1]
+                found.append(Folded(_as_json({name: getattr(state, name) for name in fields})))
+        except EventError as error:
+            found += [Folded(b"", storable(str(error)), error.sequence)] * (len(versions) - len(found))
+        return found
+
+    async def replay(self, request: Replay) -> list[str]:
+        workflow = _workflow_of(self._types[request.workflow])
+        assert workflow is not None
+        return [storable(await self._why_held(workflow, *run)) for run in request.runs.items()]
+
+    async def _why_held(self, workflow: Workflow[Any, Any], stream: str, situation: Situation) -> str:
+        executions: list[Execution] = []
+
+        def start(began: Began, cancelled: bool) -> Execution:
+            execution, body = prepare(workflow, PersistenceId.parse(stream), situation.rules, began, lambda: True)
+            executions.append(execution)
+            execution.run(body, cancelled=cancelled)
+            return execution
+
+        try:
+            await replay(HistoryReader(self._store, stream, situation), start)
+            ending = executions[0].ending
+            return located_error_text(ending.error) if isinstance(ending, Failed) else ""
+        except Unfit as unfit:
+            return str(unfit)
+        finally:
+            for execution in executions:
+                execution.close()
+
+
+def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:
+    found = getattr(entity_type.cls, "workflow", None)
+    return cast("Workflow[Any, Any]", found) if isinstance(found, Workflow) else None
+
+
+def _as_json(fields: dict[str, Any]) -> bytes:
+    """Sorts sets where it can. The others have the same order in both processes, which share a hash seed."""
+    with suppress(TypeError):
+        return msgspec.json.encode(msgspec.to_builtins(fields, str_keys=True, enc_hook=_shown, order="deterministic"))
+    try:
+        return msgspec.json.encode(msgspec.to_builtins(fields, str_keys=True, enc_hook=_shown))
+    except TypeError:  # A map has tuples or records as keys.
+        return msgspec.json.encode({name: repr(value) for name, value in fields.items()})
+
+
+def _shown(value: Any) -> Any:
+    try:
+        return models.shown(value)
+    except TypeError:
+        return repr(value)
