@@ -79,7 +79,7 @@ class LagWatch:
         self._watched: dict[tuple[str, str, int], Watched] = {}
 
     async def read(self) -> list[Database]:
-        engines = {repr(engine.url): engine for engine in self._databases()}
+        engines = {_name_of(engine): engine for engine in self._databases()}
         found = [await self._read(name, engine) for name, engine in engines.items()]
         self._watched = {(db.name, each.row.name, each.row.version): each for db in found for each in db.projections}
         return found
@@ -110,3 +110,8 @@ class LagWatch:
         while watched.looks[0][0] < now_s - _WINDOW_S:
             watched.looks.popleft()
         return watched
+
+
+def _name_of(engine: AsyncEngine) -> str:
+    """The URL as a user writes it: without the driver. SQLAlchemy hides the password."""
+    return engine.url.set(drivername=engine.url.get_backend_name()).render_as_string()

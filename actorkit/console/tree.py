@@ -21,6 +21,7 @@ _NODES_MAX: Final = 600
 _DEPTH_MAX: Final = 8
 _TEXT_MAX_CHARS: Final = 500
 _TOP_TEXT_MAX_CHARS: Final = 100_000
+_PREVIEW_MAX_CHARS: Final = 70
 _OPEN_MAX_CHILDREN: Final = 6
 
 
@@ -37,6 +38,8 @@ class Node:
     """The number of children, or of characters, that are left out."""
     more: str = ""
     """The URL that shows them."""
+    preview: str = ""
+    """A small collection on one line, for when it is closed."""
     is_changed: bool = False
     is_open: bool = False
 
@@ -80,7 +83,10 @@ class _Builder:
         if inside is None:
             return self._leaf(plain(value), path, bool(changed))
         size, is_map = len(inside), isinstance(inside, dict)
-        count = f"{size:,} {('field' if is_map else 'item') + 's' * (size != 1)}" if size else "empty"
+        nouns = (
+            ("entry", "entries") if isinstance(value, dict) else ("field", "fields") if is_map else ("item", "items")
+        )
+        count = f"{size:,} {nouns[size != 1]}" if size else "empty"
         node = Node(key, "map" if is_map else "list", count, is_changed=bool(changed))
         most = 0 if len(path) >= _DEPTH_MAX else min(_CHILDREN_MAX if path else _TOP_CHILDREN_MAX, budget)
         pairs = inside.items() if isinstance(inside, dict) else enumerate(inside)
@@ -95,6 +101,10 @@ class _Builder:
             below = [each[1:] for each in changed if each and each[0] == name]
             node.children.append(self.node(child, (*path, name), below, 0, max(share, _CHILDREN_MAX * bool(below))))
         node.hidden = max(size - end, 0)
+        if not node.hidden and 0 < size <= _OPEN_MAX_CHILDREN and not any(each.children for each in node.children):
+            parts = (f"{each.key}: {each.text}" if is_map else each.text for each in node.children)
+            preview = ("{%s}" if is_map else "[%s]") % ", ".join(parts)
+            node.preview = preview if len(preview) <= _PREVIEW_MAX_CHARS else ""
         if node.hidden and self._link is not None:
             node.more = self._link(path, 0 if path else end)
         node.is_open = bool(changed) or (len(path) <= 1 and size <= _OPEN_MAX_CHILDREN)

@@ -8,7 +8,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from actorkit.journal.protocols import Store, StoredSnapshot
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.snapshots import encode_snapshot, encode_state, event_digest, restore_state
 
@@ -41,6 +43,10 @@ class Replayer:
             page = await store.read_events(stream, after=replay.sequence, limit=limit)
             if not page.sequences:
                 break
+            if page.sequences[0] > replay.sequence + 1 and page.kinds[0][0] in ORIGIN_NAMES:
+                # Retention has removed the events before this one, which replaces the state.
+                replay.sequence = page.sequences[0] - 1
+                continue
             replay.fold(entity_type, stream, page)
             if is_small and replay.sequence % _PAGE_EVENTS == 0:
                 is_small = await self._keep(entity_type, stream, replay)
@@ -50,12 +56,15 @@ class Replayer:
     async def _start(self, entity_type: EntityType, stream: str, version: int) -> Recovery:
         kept = [each for (name, sequence), each in self._checkpoints.items() if name == stream and sequence <= version]
         candidates = [*await self._store.load_snapshots(stream, max_sequence=version), *kept]
-        for snapshot in sorted(candidates, key=lambda each: -each.sequence):
+        origin = await newest_origin(self._store, stream, version, None)
+        for snapshot in sorted(
+            (each for each in candidates if each.sequence >= origin), key=lambda each: -each.sequence
+        ):
             event = await self._store.read_stream(stream, after=snapshot.sequence - 1, limit=1)
             state = restore_state(entity_type, snapshot, event[0] if event else None)
             if not isinstance(state, str):
                 return Recovery(state, snapshot.sequence)
-        return Recovery(entity_type.new_state())
+        return Recovery(entity_type.new_state(), max(origin - 1, 0))
 
     async def _keep(self, entity_type: EntityType, stream: str, replay: Recovery) -> bool:
         """Takes a checkpoint. Returns false if the state is too large for one, or does not survive encoding."""

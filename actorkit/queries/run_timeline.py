@@ -13,6 +13,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.persistence.recovery import recover
+from actorkit.queries.entities import workflow_names
 from actorkit.queries.values import decoded, time_of
 from actorkit.workflow import records
 from actorkit.workflow.history import RunHistory
@@ -66,11 +67,14 @@ class RunTimeline(msgspec.Struct):
 
 async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTimeline | None:
     """The newest history of a run, or the one that includes event ``until``. Returns ``None`` if there is none."""
+    workflows = await workflow_names(store)
+    if run.partition("/")[0] not in workflows:
+        return None
     recovery = await recover(store, _RUNS, run, page_events=_PAGE_EVENTS, max_sequence=until)
     state: RunState = recovery.state
     if not state.began_at:
         return None
-    builder, after = _Builder(), state.began_at - 1
+    builder, after = _Builder(workflows), state.began_at - 1
     while after < recovery.sequence:
         page = await store.read_stream(run, after=after, limit=min(_PAGE_EVENTS, recovery.sequence - after))
         if not page:
@@ -85,7 +89,8 @@ async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTi
 
 
 class _Builder:
-    def __init__(self) -> None:
+    def __init__(self, workflows: set[str]) -> None:
+        self._workflows = workflows
         self.entries: list[RunEntry] = []
         self._outcomes: list[RunEntry] = []
         """The entries of the outcomes that no rewind has dropped."""
@@ -121,7 +126,7 @@ class _Builder:
         if event.count:
             outcomes, self._pieces = decode_outcomes(self._pieces), b""
             for outcome in outcomes:
-                entry = _outcome_entry(outcome)
+                entry = _outcome_entry(outcome, self._workflows)
                 entry.since, self._previous = min(self._previous or entry.time, entry.time), entry.time
                 if failed := self._failed.get(outcome.key, (0, 0))[0]:
                     entry.note = f"{failed} earlier attempt{'s' * (failed > 1)} failed."
@@ -159,7 +164,7 @@ class _Builder:
                 entry.kind, entry.note = "compensation", f"Compensates {waiting.pop()}. {entry.note}".strip()
 
 
-def _outcome_entry(outcome: StepOutcome) -> RunEntry:
+def _outcome_entry(outcome: StepOutcome, workflows: set[str]) -> RunEntry:
     time, name = time_of(outcome.at_us), outcome.name
     if outcome.is_time:
         return RunEntry("timer", "Timer", time, "fired")
@@ -178,7 +183,9 @@ def _outcome_entry(outcome: StepOutcome) -> RunEntry:
             except UNDECODABLE:
                 pass
     elif "/" in name and "." in name:
-        entry.target = name.rpartition(".")[0]
+        entry.target, _, handler = name.rpartition(".")
+        if handler == "start" and name.partition("/")[0] in workflows:
+            entry.kind, entry.title, entry.status, reply = "child", entry.target, "started", b""
     if refusal:
         entry.status, entry.tone, entry.error = "rejected", "error", str(stored_refusal(refusal))
     elif reply and (value := decoded(reply)) is not None:

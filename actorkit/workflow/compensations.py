@@ -81,6 +81,8 @@ class Compensations:
         """The names of the compensations whose step has begun and may have happened, by step."""
         self.changed: dict[str, None] = {}
         """The steps whose entry in ``pending`` has changed since the last save."""
+        self.called: list[tuple[str, str]] = []
+        """The steps whose compensation was called, each with its name."""
         self.not_undone: list[tuple[str, str]] = []
         """Steps whose compensation was rejected, each with the reason."""
 
@@ -112,7 +114,8 @@ class Compensations:
             step = compensation.step
             try:
                 call = await compensation.call() if of_taken or not compensation.taken else None
-                if call is not None:
+                if call is not None and step is not None:
+                    self.called.append((step.key, self.pending.get(step.key) or compensation.name))
                     await call
             except Rejected as refusal:
                 assert step is not None

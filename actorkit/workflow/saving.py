@@ -151,6 +151,9 @@ class Saver:
         if not is_end:
             progress["attempts"] = tuple(self._attempts.values())
             progress["compensations"] = self._changed_compensations(execution)
+        elif execution.compensations.called:
+            # This lets a timeline tell compensations from other steps. The end of the run clears them from its state.
+            progress["compensations"] = tuple(execution.compensations.called)
         return progress
 
     def _changed_compensations(self, execution: Execution) -> tuple[tuple[str, str], ...]:

@@ -49,6 +49,8 @@ async def entity(page: Page) -> web.Response:
     entity_type = source.host.entity_type(pid.type)
     events = 1 if is_part else _EVENTS
     timeline = await read_timeline(store, source.replayer, name, entity_type, version=version, events=events)
+    if version and not timeline.events:
+        raise PageError(404, f"Retention has removed version {version:,} of {name}", "Choose a later version.")
     if page.text("format") == "json":
         return _as_json(name, version, timeline)
     path = _path(page)

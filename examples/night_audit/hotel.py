@@ -1,0 +1,126 @@
+"""A hotel that sells rooms by the night. It has one planted bug: docs/how-to/find-a-bug.md finds it in the console."""
+
+from __future__ import annotations
+
+from datetime import date, timedelta
+
+from actorkit import Event, PersistentActor, Run, State, applies, command, field, query, workflow
+
+__all__ = ["Booking", "Night", "night_audit"]
+
+
+class Opened(Event):
+    rooms: int
+
+
+class RoomTaken(Event):
+    booking: str
+
+
+class RoomFreed(Event):
+    booking: str
+
+
+class Rooms(State):
+    rooms: int = 0
+    free: int = 0
+    guests: dict[str, int] = field(default_factory=dict[str, int])
+    """The number of rooms that each booking has."""
+
+    @applies(Opened)
+    def opened(self, event: Opened) -> None:
+        self.rooms = self.free = event.rooms
+
+    @applies(RoomTaken)
+    def taken(self, event: RoomTaken) -> None:
+        self.free -= 1
+        self.guests[event.booking] = 1
+
+    @applies(RoomFreed)
+    def freed(self, event: RoomFreed) -> None:
+        self.free += 1
+        self.guests.pop(event.booking, None)
+
+
+class Night(PersistentActor[Rooms, Opened | RoomTaken | RoomFreed], name="night"):
+    """The rooms of one night. Its id is the date."""
+
+    @command
+    def open(self, rooms: int) -> None:
+        self.emit(Opened(rooms))
+
+    @command
+    def take_room(self, booking: str) -> None:
+        self.emit(RoomTaken(booking))
+
+    @command
+    def free_room(self, booking: str) -> None:
+        self.emit(RoomFreed(booking))
+
+    @query
+    def count(self) -> dict[str, int]:
+        return {"rooms": self.state.rooms, "free": self.state.free, "taken": sum(self.state.guests.values())}
+
+
+class Booked(Event):
+    arrival: date
+    nights: int
+
+
+class Cancelled(Event):
+    pass
+
+
+class NoShow(Event):
+    pass
+
+
+class Stay(State):
+    status: str = ""
+    arrival: date = date.min
+    nights: int = 0
+
+    @applies(Booked)
+    def booked(self, event: Booked) -> None:
+        self.status, self.arrival, self.nights = "booked", event.arrival, event.nights
+
+    @applies(Cancelled)
+    def cancelled(self, event: Cancelled) -> None:
+        self.status = "cancelled"
+
+    @applies(NoShow)
+    def missed(self, event: NoShow) -> None:
+        self.status = "no-show"
+
+
+class Booking(PersistentActor[Stay, Booked | Cancelled | NoShow], name="booking"):
+    """One stay. It takes a room in each of its nights by sending that night a message."""
+
+    @command
+    def book(self, arrival: date, nights: int) -> None:
+        self.emit(Booked(arrival, nights))
+        for night in self._nights(nights):
+            self.send(night.take_room(self.entity_id))
+
+    @command
+    def cancel(self) -> None:
+        self.emit(Cancelled())
+        for night in self._nights(self.state.nights):
+            self.send(night.free_room(self.entity_id))
+
+    @command
+    def no_show(self) -> None:
+        self.emit(NoShow())
+        for night in self._nights(self.state.nights + 1):
+            self.send(night.free_room(self.entity_id))
+
+    def _nights(self, count: int) -> list[Night]:
+        return [self.get(Night, str(self.state.arrival + timedelta(days=offset))) for offset in range(count)]
+
+
+@workflow
+async def night_audit(run: Run) -> None:
+    """Checks that the rooms of a night add up. The run's id is the date."""
+    count = await run.get(Night, run.id).count()
+    if count["taken"] + count["free"] != count["rooms"]:
+        raise ValueError(f"{count['taken']} rooms are taken and {count['free']} are free, of {count['rooms']}")
