@@ -85,7 +85,7 @@ import asyncio, itertools, os, signal, sys
 from actorkit.journal.archive import archiver
 from tests.archive.kit import archive
 
-archiver._SEGMENT_MAX_RECORDS, archiver._PURGE_ROWS = 7, 3
+archiver._SEGMENT_MAX_RECORDS, archiver._PURGE_ROWS, archiver._PURGE_GROWTH_MAX = 7, 3, 1
 write, writes = archiver._Archiver._write, itertools.count(1)
 
 async def write_or_die(self, what):
@@ -104,7 +104,7 @@ async def test_an_archiver_that_is_killed_beside_a_node_is_run_again(url, cold):
     async with opened(url) as store:
         before = await everything(store)
     async with ActorSystem(url) as system:
-        for number, dies_at in enumerate((1, 4, 7), 1):
+        for number, dies_at in enumerate((1, 4, 15), 1):
             archiver = await asyncio.create_subprocess_exec(sys.executable, "-c", KILLED, url, cold, str(dies_at))
             assert await system.get(ArchiveJar, "a").fill(1) == 210 + number
             assert await archiver.wait() == -signal.SIGKILL

@@ -16,11 +16,13 @@ from actorkit.journal.archive import archive_journal, move_archive
 from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.comparing import lost_records
 from actorkit.journal.copying import copy_journal
+from actorkit.journal.postgres.migrations import REVISIONS
+from actorkit.journal.settings import ArchiveSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
-from actorkit.testing.contract.kit import some_append
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.archive.kit import (
     AGE,
     JAR,
@@ -35,6 +37,7 @@ from tests.archive.kit import (
     opened,
     segment_files,
 )
+from tests.journal.test_postgres import asking
 
 
 def quiet(*_):
@@ -289,3 +292,52 @@ async def test_a_process_without_the_extra_is_told_to_install_it(tmp_path, cold,
 def test_a_program_without_an_archive_imports_none_of_its_packages():
     program = "import sys, actorkit.cli.main; assert not {'obstore', 'zstandard'} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+async def test_a_resent_command_is_not_looked_for_in_the_archive(tmp_path, cold):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill_last_year(url)
+    async with ActorSystem(url) as system:
+        jar = system.get(ArchiveJar, "a")
+        first = jar.fill(1)
+        assert await first == 56
+        await archive(url, cold)
+        shutil.rmtree(cold)
+        again, new = jar.fill(1), jar.fill(1)
+        again.command_id, again.attempt, new.attempt = first.command_id, 2, 2
+        assert (await again, await new) == (56, 57)
+
+
+async def test_reading_all_shards_in_turn_does_not_load_a_segment_for_each_page(tmp_path, cold, monkeypatch):
+    """An ordered projection reads like this. The cache holds less than one of the eight segments."""
+    store = SqliteJournal(tmp_path / "j.db", settings=SqliteSettings(archive=ArchiveSettings(cache_max_bytes=390_000)))
+    await store.open(8)
+    await take_shards(store, range(8))
+    await store.append([some_append(0, *[b"x"] * 1_000, stream=f"pool/{n}", shard=n) for n in range(8)])
+    await archive_until(store, cold, 1_000)
+    read, loads = ArchiveFiles.read, []
+    monkeypatch.setattr(ArchiveFiles, "read", lambda *arguments: loads.append(arguments) or read(*arguments))
+    for after in range(0, 200, 5):
+        records = await store.read_logs(dict.fromkeys(range(8), (max(after - 1, 0), after + 5)))
+        assert [record.position for record in records] == list(range(max(after, 1), after + 6)) * 8
+    await store.close()
+    assert len(loads) <= 8 * 5
+
+
+@pytest.mark.slow
+async def test_a_role_that_owns_nothing_reads_the_archive_after_an_upgrade(postgres, cold, monkeypatch):
+    role = schema = postgres.new_schema()
+    url = f"{postgres.url}&schema={schema}"
+    with monkeypatch.context() as earlier:
+        earlier.setattr("actorkit.journal.postgres.setup.REVISIONS", REVISIONS[:1])
+        await fill_last_year(url)
+    async with asking(postgres, schema) as owner:
+        await owner.execute(f"""CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA {schema} TO {role};
+            GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role}""")
+    as_role = url.replace("user=postgres", f"user={role}")
+    async with ActorSystem(as_role) as system:
+        with pytest.raises(ConfigurationError, match="journal upgrade"):
+            await archive(as_role, cold)
+        async with opened(url):
+            assert (await archive(as_role, cold)).records == 30
+        assert await system.get(ArchiveJar, "a").coins() == 55

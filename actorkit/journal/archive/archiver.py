@@ -1,8 +1,8 @@
 """Moves old records into the archive while nodes run.
 
-For each segment: read a range of a shard's log, check that it has no hole, upload it, read it back, list it in the
-index, and delete its rows in short transactions. A kill leaves at most an unlisted file, or rows that are also in the
-archive. The next run deletes such rows first.
+For each segment: read a range of a shard's log, check that it has no hole, upload it, read it back, and list it in the
+index. Then the rows of all listed segments are deleted, in short transactions. A kill leaves at most unlisted files,
+and rows that are also in the archive. The next run deletes those rows.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 import msgspec
@@ -45,7 +46,11 @@ _SEGMENT_MAX_RECORDS: Final = 8_192
 _SEGMENT_MAX_BYTES: Final = 8 << 20
 _PAGE_FIRST: Final = 32
 _PAGE_MAX: Final = 1_024
-_PURGE_ROWS: Final = 1_000
+_PURGE_ROWS: Final = 500
+_PURGE_GROWTH_MAX: Final = 64
+_PURGE_BUSY_S: Final = 0.025
+_PURGE_IDLE_S: Final = 0.25
+"""Deletions grow from ``_PURGE_ROWS`` rows until they take this long, while nodes append and while they do not."""
 _SHARDS_AT_ONCE: Final = 4
 _REST_FACTOR: Final = 6
 """While nodes append, the archiver rests this many times as long as each of its writes took."""
@@ -169,6 +174,7 @@ class _Archiver:
         self._done = self._total = 0
         self._writing = asyncio.Lock()
         self._is_marked = False
+        self._write_s = 0.0
         self._heads, self._checked_s, self._is_busy = 0, 0.0, False
 
     async def estimate(self) -> int:
@@ -199,8 +205,9 @@ class _Archiver:
             for worker in workers:
                 worker.cancel()
             await asyncio.gather(*workers, return_exceptions=True)
-        self._total = self._done
-        self._report()
+        self._report("archived", self._done, self._done)
+        if await self._index.is_used():
+            await self._purge()
 
     async def _work(self, shards: Iterator[ShardStatus]) -> None:
         for shard in shards:
@@ -208,7 +215,6 @@ class _Archiver:
 
     async def _archive_shard(self, shard: int, head: int) -> None:
         boundary, conflicts = self._boundaries.get(shard, 0), 0
-        purged = await self._purge(shard, 0) if boundary else 0
         while conflicts < _CONFLICTS_MAX:
             records = await self._read(shard, boundary, head)
             if not records:
@@ -220,9 +226,8 @@ class _Archiver:
             listed = await self._index.segments(shard, after=boundary, limit=1) if await self._index.is_used() else []
             if listed:
                 boundary, conflicts = listed[0].last, 0
-                purged = await self._purge(shard, purged)
                 self._done += len(records)
-                self._report()
+                self._report("archived", self._done, self._total)
             elif hole is not None:
                 raise JournalCorrupt(
                     f"Shard {shard} cannot be archived, because its positions {hole[0]} to {hole[1]} are missing. Run "
@@ -278,13 +283,15 @@ class _Archiver:
             await self._index.set_location(self._files.location, replace=False)
             self._is_marked = True
 
-    async def _purge(self, shard: int, after: int) -> int:
-        async def purge() -> int | None:
-            return await self._index.purge(shard, after=after, limit=_PURGE_ROWS)
-
-        while (examined := await self._write(purge)) is not None:
-            after = examined
-        return after
+    async def _purge(self) -> None:
+        after, deleted, growth = 0, 0, 1
+        while purged := await self._write(partial(self._index.purge, after=after, limit=growth * _PURGE_ROWS)):
+            after, deleted = purged[0], deleted + purged[1]
+            self._report("deleted", deleted, self._done)
+            # The first rows may be quick only because they all stay.
+            wanted = growth * (_PURGE_BUSY_S if self._is_busy else _PURGE_IDLE_S) / max(self._write_s, 1e-6)
+            growth = max(1, min(int(wanted), 2 * growth if purged[1] else growth, _PURGE_GROWTH_MAX))
+        self._report("deleted", deleted, deleted)
 
     async def _write(self, write: Callable[[], Awaitable[_T]]) -> _T:
         """Runs one write at a time, and leaves most of the database's time to the nodes if they are appending."""
@@ -295,13 +302,14 @@ class _Archiver:
                 self._heads, self._checked_s, self._is_busy = heads, loop.time(), heads != self._heads
             began_s = loop.time()
             result = await write()
+            self._write_s = loop.time() - began_s
             if self._is_busy:
-                await asyncio.sleep(min(_REST_FACTOR * (loop.time() - began_s), 1.0))
+                await asyncio.sleep(min(_REST_FACTOR * self._write_s, 1.0))
             return result
 
-    def _report(self) -> None:
-        if self._progress is not None and self._done:
-            self._progress("archived", self._done, max(self._total, self._done))
+    def _report(self, task: str, done: int, total: int) -> None:
+        if self._progress is not None and done:
+            self._progress(task, done, max(total, done))
 
 
 def _holds(data: bytes, records: list[Recorded]) -> bool:

@@ -112,10 +112,11 @@ class ArchiveIndex(Protocol):
         """
         ...
 
-    async def purge(self, shard: int, *, after: int, limit: int) -> int | None:
-        """Examines the next ``limit`` archived rows after a position, and deletes those that need not stay.
+    async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
+        """Examines the next ``limit`` rows, and deletes those that are archived and need not stay.
 
-        Returns the last position examined, or ``None`` if there are no such rows.
+        ``after`` is 0 at first. Returns its next value and the number of deleted rows, or ``None`` at the end. Each
+        engine takes the rows in the order that is cheapest for it.
         """
         ...
 

@@ -40,16 +40,23 @@ _ADD: Final = f"""
     CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = entry.name LIMIT 1 FOR KEY SHARE) AS known"""  # noqa: S608
 _PURGE: Final = f"""
     WITH examined AS MATERIALIZED (
-        SELECT log, stream, sequence, key, time_us FROM record
-        WHERE log > {_START} + $2 AND log <= {_START} + {_BOUNDARY} ORDER BY log LIMIT $3 FOR UPDATE SKIP LOCKED),
+        SELECT found.*, start + head AS head
+        FROM (SELECT *, shard::bigint << {POSITION_BITS} AS start FROM shard
+            WHERE shard >= $1::bigint >> {POSITION_BITS} ORDER BY shard OFFSET 0) AS each
+        CROSS JOIN LATERAL (
+            SELECT log, stream, sequence, key, time_us FROM record WHERE log > greatest(start, $1)
+                AND log <= start + (SELECT max(last) FROM segment WHERE segment.shard = each.shard)
+            ORDER BY log LIMIT $2 FOR UPDATE SKIP LOCKED) AS found
+        LIMIT $2),
     deleted AS (
         DELETE FROM record WHERE log = ANY(ARRAY(
-            SELECT log FROM examined WHERE log <> {_START} + (SELECT head FROM shard WHERE shard = $1)
+            SELECT log FROM examined WHERE log <> head
                 AND (sequence IS NULL OR sequence < (SELECT max(sequence) FROM record WHERE stream = examined.stream))
                 AND (key IS NULL OR log < (
                     SELECT log FROM record WHERE stream = examined.stream AND key IS NOT NULL
-                        AND time_us >= examined.time_us AND log + 0 > examined.log ORDER BY time_us LIMIT 1)))))
-    SELECT max(log) & {POSITION_MASK} FROM examined"""  # noqa: S608
+                        AND time_us >= examined.time_us AND log + 0 > examined.log ORDER BY time_us LIMIT 1))))
+        RETURNING log)
+    SELECT max(log), (SELECT count(*) FROM deleted) FROM examined"""  # noqa: S608
 """It skips rows that retention is deleting, so that the two cannot deadlock."""
 _TABLE_SIZES: Final = """
     SELECT relname, pg_total_relation_size(oid) FROM pg_class
@@ -106,9 +113,9 @@ class PostgresArchiveIndex:
         names, *columns = map(list, zip(*entries, strict=True))
         await self._write(_ADD, *segment, last_time_us, location, [name.encode() for name in names], *columns)
 
-    async def purge(self, shard: int, *, after: int, limit: int) -> int | None:
-        examined: int | None = (await self._write(_PURGE, shard, after, limit))[0][0]
-        return examined
+    async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
+        ((until, deleted),) = await self._write(_PURGE, after, limit)
+        return None if until is None else (until, deleted)
 
     async def compact(self) -> None:
         # Unlike VACUUM FULL, which does the same, CLUSTER can run in a transaction.

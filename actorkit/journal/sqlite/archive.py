@@ -34,11 +34,18 @@ _MAY_ADD: Final = f"""
     SELECT {_BOUNDARY} = ?2 - 1 AND (SELECT time_us FROM record WHERE log = {_START} + ?3) = ?4
         AND (SELECT location FROM archive) = ?5"""  # noqa: S608
 _NEXT_ROWS: Final = f"""
-    SELECT max(log) & {POSITION_MASK} FROM (
-        SELECT log FROM record WHERE log > {_START} + ?2 AND log <= {_START} + {_BOUNDARY} ORDER BY log LIMIT ?3)"""  # noqa: S608
+    WITH archived_end(row) AS MATERIALIZED (
+        SELECT max((SELECT row FROM record WHERE log > shard << {POSITION_BITS}
+            AND log <= (shard << {POSITION_BITS}) + (SELECT max(last) FROM segment WHERE segment.shard = shard.shard)
+            ORDER BY log DESC LIMIT 1)) FROM shard)
+    SELECT max(row) FROM (
+        SELECT row FROM record WHERE row > ? AND row <= (SELECT row FROM archived_end) ORDER BY row LIMIT ?)"""  # noqa: S608
+"""Takes the rows in the table's order. One shard's rows are spread over all pages, so deleting shard by shard would
+write a page for every row."""
 _PURGE: Final = f"""
-    DELETE FROM record WHERE log > {_START} + ?2 AND log <= {_START} + ?3
-        AND log <> {_START} + (SELECT head FROM shard WHERE shard = ?1)
+    DELETE FROM record WHERE row > ? AND row <= ?
+        AND log & {POSITION_MASK} <= (SELECT max(last) FROM segment WHERE shard = log >> {POSITION_BITS})
+        AND log & {POSITION_MASK} <> (SELECT head FROM shard WHERE shard = log >> {POSITION_BITS})
         AND (sequence IS NULL OR EXISTS (
             SELECT 1 FROM record AS later WHERE later.stream = record.stream AND later.sequence > record.sequence))
         AND (key IS NULL OR EXISTS (
@@ -105,17 +112,12 @@ class SqliteArchiveIndex:
 
         await self._writer().run(add, pages=lambda: 8 + len(entries))
 
-    async def purge(self, shard: int, *, after: int, limit: int) -> int | None:
-        deleted = 0
+    async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
+        def purge(db: sqlite3.Connection) -> tuple[int, int] | None:
+            until: int | None = db.execute(_NEXT_ROWS, (after, limit)).fetchone()[0]
+            return None if until is None else (until, db.execute(_PURGE, (after, until)).rowcount)
 
-        def purge(db: sqlite3.Connection) -> int | None:
-            nonlocal deleted
-            until: int | None = db.execute(_NEXT_ROWS, (shard, after, limit)).fetchone()[0]
-            if until is not None:
-                deleted = db.execute(_PURGE, (shard, after, until)).rowcount
-            return until
-
-        return await self._writer().run(purge, pages=lambda: 8 + deleted)
+        return await self._writer().run(purge, pages=lambda: 8 + limit)
 
     async def compact(self) -> None:
         await self._writer().vacuum()
