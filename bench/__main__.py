@@ -42,6 +42,7 @@ BENCHMARKS = (
     "schedules",
     "tables",
     "rebuild",
+    "archive",
     "http_reserve",
     "http_remote_reserve",
     "availability",

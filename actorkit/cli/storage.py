@@ -9,7 +9,7 @@ import click
 from rich.filesize import decimal
 
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.opened import as_json, print_table, progress_shown, shown_time, table_of, with_journal
+from actorkit.cli.opened import as_json, print_table, progress_shown, table_of, with_journal
 from actorkit.cli.options import Duration, only_journal_url
 from actorkit.journal import archive as archiving
 from actorkit.journal.archive.archiver import AGE_MIN, archive_of
@@ -112,10 +112,10 @@ def compact(url: str) -> None:
 )
 @as_json
 def stats(url: str, older_than: timedelta, as_json: bool) -> None:
-    """Show what takes the space, and what archiving or retention would free.
+    """Show what takes the space, and what could be freed.
 
-    The command reads all records in the database, but not the archive. Nodes may keep running. The sizes of entity
-    types and workflows are uncompressed and leave out indexes.
+    Lists the size of each entity type and workflow, uncompressed and without indexes, and what archiving or retention
+    would free. The command reads all records in the database, but not the archive. Nodes may keep running.
     """
 
     async def work(store: Store) -> None:
@@ -131,14 +131,14 @@ def stats(url: str, older_than: timedelta, as_json: bool) -> None:
 
 def _print_usage(usage: Usage, older_than: timedelta) -> None:
     largest_first = sorted(usage.types.items(), key=lambda item: (-item[1].database_bytes, item[0]))
-    entities = table_of("entity type", "entities", "events", "in database", "archived", "archiving frees", "since")
-    workflows = table_of("workflow", "runs", "in database", "archived", "archiving frees", "retention frees")
+    entities = table_of("entity type", "entities", "events", "in database", "archived", "archivable")
+    workflows = table_of("workflow", "runs", "in database", "archived", "archivable", "removable")
     for name, each in largest_first:
         sizes = map(decimal, (each.database_bytes, each.archived_bytes, each.archiving_frees_bytes))
         if each.workflow:
             workflows.add_row(name, f"{each.entities:,}", *sizes, decimal(each.retention_frees_bytes))
         else:
-            entities.add_row(name, f"{each.entities:,}", f"{each.events:,}", *sizes, shown_time(each.first_us)[:10])
+            entities.add_row(name, f"{each.entities:,}", f"{each.events:,}", *sizes)
     for table in (entities, workflows):
         if table.row_count:
             print_table(table)

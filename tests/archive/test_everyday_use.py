@@ -5,12 +5,13 @@ import shutil
 import subprocess
 import sys
 from contextlib import aclosing
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import sqlalchemy as sa
 
-from actorkit import ActorSystem, Rejected, SystemSettings
+from actorkit import ActorSystem, Rejected, Run, SystemSettings, workflow
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, RecoveryFailed
 from actorkit.journal.archive import archive_journal, move_archive
 from actorkit.journal.archive.files import ArchiveFiles
@@ -77,6 +78,29 @@ async def test_a_key_window_that_is_longer_than_the_age_still_deduplicates(url, 
     async with ActorSystem(url, settings=settings) as system:
         assert await fill(system) == [1, 3, 6]
         assert await system.get(ArchiveJar, "a").coins() == 16
+
+
+@dataclass
+class ArchiveGoAhead:
+    coins: int
+
+
+@workflow
+async def archive_saving(run: Run) -> list[int]:
+    jar = run.get(ArchiveJar, run.id)
+    return [await jar.fill(1), await jar.fill(2), await jar.fill((await run.wait(ArchiveGoAhead)).coins)]
+
+
+async def test_a_run_that_has_waited_for_a_year_goes_on_from_the_archive(url, cold):
+    async with ActorSystem(url, shards=2, clock=LastYear()) as system:
+        await system.get(archive_saving, "a").start()
+        while not await system.store.read_runs(archive_saving.name, "waiting", limit=1):  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+    assert (await archive(url, cold)).records > 3
+    async with ActorSystem(url) as system:
+        await system.get(archive_saving, "a").signal(ArchiveGoAhead(4))
+        assert await system.get(archive_saving, "a").result() == [1, 3, 7]
+        assert await system.get(ArchiveJar, "a").coins() == 7
 
 
 class ArchiveJarTotal(Table):
