@@ -36,7 +36,7 @@ async def store(request, tmp_path):
     url = f"sqlite:///{tmp_path}/j.db"
     if request.param == "postgres":
         server = request.getfixturevalue("postgres")
-        url = f"{server.url}?schema={server.new_schema()}"
+        url = f"{server.url}&schema={server.new_schema()}"
     store = journal_from_url(url)
     await store.open(4)
     yield store
