@@ -124,6 +124,7 @@ async def test_requests_and_tool_calls_are_steps_that_a_replay_does_not_repeat(a
     assert await read(run) == ["m ", "says ", "sunny "]
 
 
+@pytest.mark.slow
 def test_no_finished_request_is_repeated_wherever_the_process_dies(runs):
     runs(agent_of(model(("weather", {"city": "Oslo"})), tools=[weather], stream=True))
 
