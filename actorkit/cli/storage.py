@@ -157,4 +157,4 @@ def _print_usage(usage: Usage, older_than: timedelta) -> None:
     if workflows.row_count:
         runs = sum(each.old_finished_runs for each in usage.types.values())
         freed_bytes = sum(each.retention_frees_bytes for each in usage.types.values())
-        click.echo(f"Keeping finished runs for {age} would remove {runs:,} runs and free {decimal(freed_bytes)}.")
+        click.echo(f"Keeping finished runs for {age} would remove {runs:,} of them and free {decimal(freed_bytes)}.")

@@ -67,7 +67,7 @@ async def test_stats_counts_only_old_finished_runs_for_retention(url):
     usage = (await stats(url))["types"][archive_errand.name]
     assert (usage["workflow"], usage["entities"], usage["old_finished_runs"]) == (True, 3, 1)
     assert usage["retention_frees_bytes"] == only_old["database_bytes"]
-    assert "retention" in (await actorkit("journal", "stats", url)).stdout
+    assert archive_errand.name in (await actorkit("journal", "stats", url)).stdout
 
 
 async def test_compacting_shrinks_the_database_while_it_is_open(store, url, cold):

@@ -94,7 +94,7 @@ async def archive_saving(run: Run) -> list[int]:
 async def test_a_run_that_has_waited_for_a_year_goes_on_from_the_archive(url, cold):
     async with ActorSystem(url, shards=2, clock=LastYear()) as system:
         await system.get(archive_saving, "a").start()
-        while not await system.store.read_runs(archive_saving.name, "waiting", limit=1):  # noqa: ASYNC110
+        while not await system.store.read_runs(archive_saving.name, "waiting", limit=1):
             await asyncio.sleep(0.02)
     assert (await archive(url, cold)).records > 3
     async with ActorSystem(url) as system:
