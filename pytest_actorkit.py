@@ -36,13 +36,15 @@ _SEED_IN_ID = re.compile(r"\[seed=\d+\]|-seed=\d+|seed=\d+-")
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("actorkit", "actorkit: tests of actors")
     group.addoption(
-        "--sim-seed", type=int, metavar="N", help="the seed of simulated runs (default: another one each time)"
+        "--sim-seed", type=int, metavar="N", help="The seed of simulated runs (default: a new one each time)."
     )
     group.addoption(
-        "--sim-runs", type=int, default=1, metavar="N", help="run each test that has a seed with N seeds (default: 1)"
+        "--sim-runs", type=int, default=1, metavar="N", help="Run each test that uses a seed with N seeds (default: 1)."
     )
     group.addoption(
-        "--golden-update", action="store_true", help="add to golden files what they lack; old entries stay as they are"
+        "--golden-update",
+        action="store_true",
+        help="Add missing entries to golden files. Existing entries are not changed.",
     )
 
 
@@ -110,7 +112,7 @@ def table_rows() -> TableRows:
 
 def _only_world(request: pytest.FixtureRequest, runner: ActorSystems | SimulatedClusters) -> None:
     if _RUNNER in request.node.stash:
-        raise pytest.UsageError("a test has one world: use either actor_system or simulated_cluster")
+        raise pytest.UsageError("A test can use either actor_system or simulated_cluster, not both.")
     request.node.stash[_RUNNER] = runner
 
 

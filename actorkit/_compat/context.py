@@ -33,7 +33,7 @@ class DeprecatedContext:
         """Deprecated: use ``self.remind``."""
         deprecated("context.once()", f"{_DURABLE}; use self.remind(name, self.command(...), after=timedelta(...))")
         if not delay_s >= 0:
-            raise ValueError(f"a delay cannot be negative: {delay_s}")
+            raise ValueError(f"A timer's delay cannot be negative, but it is {delay_s}.")
         call, at_us = _own_call(self, handler, args, kwargs), self.time_us + _microseconds(delay_s)
         if call.handler.kind == "command":
             _remind(self, name, at_us, Call(NOWHERE, call.pid, call.handler, call.args))
@@ -45,7 +45,7 @@ class DeprecatedContext:
         """Deprecated: use a command that sets its own reminder again."""
         deprecated("context.every()", f"{_DURABLE}; let the command call self.remind(...) for its next run")
         if not interval_s > 0:
-            raise ValueError(f"an interval must be positive: {interval_s}")
+            raise ValueError(f"A timer's interval must be positive, but it is {interval_s}.")
         call, interval_us = _own_call(self, handler, args, kwargs), _microseconds(interval_s)
         _repeat(self, name, self.time_us + interval_us, interval_us, call.handler.name, call.encoded_args)
 

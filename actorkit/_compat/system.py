@@ -123,7 +123,9 @@ class DeprecatedSystem:
         """Deprecated: use ``get`` with the id ``"singleton"``."""
         deprecated("ActorSystem.singleton()", f'use system.get({cls.__name__}, "{SINGLETON_ID}")')
         if cls not in self._legacy.singletons:
-            raise ConfigurationError(f"{cls.__qualname__} is no singleton: pass it as ActorSystem(singletons=[...])")
+            raise ConfigurationError(
+                f"{cls.__qualname__} is not a singleton. Pass it in ActorSystem(singletons=[...])."
+            )
         return self.get(cls, SINGLETON_ID)
 
     def ask(self: Any, message: Message) -> Awaitable[Any]:

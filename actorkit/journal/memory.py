@@ -110,6 +110,9 @@ class MemoryJournal:
     """A `Store` in memory.
 
     It keeps its contents when it is closed and opened again, so a test can use it to restart a node.
+
+    Args:
+        payload_max_bytes: The maximum size of a record's payload, metadata or outcome.
     """
 
     removes_records = True

@@ -760,7 +760,9 @@ class StoredForms(msgspec.Struct, frozen=True, gc=False):
 class FormStore(Protocol):
     """The event schemas, which let a starting program check its classes without reading any event."""
 
-    async def read_forms(self) -> StoredForms: ...
+    async def read_forms(self) -> StoredForms:
+        """Returns all recorded schemas and releases."""
+        ...
 
     async def enter_release(self, digest: str) -> int:
         """Returns the release number for a program's `digest`. New digests are numbered from 1, in order."""
@@ -832,9 +834,12 @@ class KeptStore(Store, Protocol):
         ...
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
-        """Adds rows in one transaction; those of ``meta`` and ``shard`` replace the ones that are there. Those of
-        ``record`` are as ``Recorded``, of one shard, and follow what it has. Those of ``gap`` replace the gaps and
-        records that they cover. Those of ``head`` set the head of a shard."""
+        """Adds `rows` to `table` in one transaction.
+
+        Rows of `meta` and `shard` replace the existing ones. Rows of `record` have the fields of `Recorded`, belong to
+        one shard, and follow its existing records. Rows of `gap` replace the gaps and records that they cover. Rows of
+        `head` set the head of a shard.
+        """
         ...
 
     async def clear_rows(self) -> None:

@@ -101,7 +101,9 @@ def check_growth(
     for name, found in by_name.items():
         warm = [reading.value for reading in found[int(len(found) * warm_up) :]]
         if len(warm) < _READINGS_MIN:
-            raise ValueError(f"{name} has {len(warm)} readings after warming up: at least {_READINGS_MIN} are needed")
+            raise ValueError(
+                f"{name} has {len(warm)} readings after warming up, but at least {_READINGS_MIN} are needed."
+            )
         quarter = len(warm) // 4
         first, last = min(warm[:quarter]), min(warm[-quarter:])
         if last - first > allowed[name]:

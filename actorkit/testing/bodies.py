@@ -21,7 +21,7 @@ _INSTEAD: Final = {
     Reach.WAITING: "await asyncio.sleep(...)",
     Reach.RANDOMNESS: "use run.random or run.new_id()",
 }
-_OTHERWISE: Final = "put it into a function marked with @step, or give what it finds as an argument"
+_OTHERWISE: Final = "move it into a function marked with @step, or pass its result as an argument"
 _NO_USERS: Final = stdlib_module_names | {"actorkit"}
 _LIBRARIES: Final = ("site-packages", "dist-packages")
 _DURABLE_LIBRARIES: Final = ("pydantic_ai", "pydantic_graph")
@@ -42,7 +42,9 @@ def bodies_watched() -> Generator[None]:
         yield
     if found:
         lines = "\n".join(f"    {line}  {what}" for line, what in found.items())
-        raise AssertionError(f"the workflow does what may come out otherwise when its body is run again:\n{lines}")
+        raise AssertionError(
+            f"The workflow function is not deterministic. These calls may give other results on replay:\n{lines}"
+        )
 
 
 def line_in_body(frame: FrameType | None) -> str:

@@ -223,9 +223,9 @@ class SimulatedCluster:
 
 
 class SimulatedClusters:
-    """Makes the cluster of one test.
+    """Creates the simulated cluster of one test.
 
-    The fixture ``simulated_cluster`` is one::
+    The pytest fixture `simulated_cluster` is an instance::
 
         async def test_a_pool_survives(simulated_cluster: SimulatedClusters) -> None:
             cluster = await simulated_cluster(Pool, nodes=2, swarm_s=20.0)
@@ -272,7 +272,7 @@ class SimulatedClusters:
         """
         world = self._world
         if world.nodes:
-            raise RuntimeError("a test has one simulated cluster: give it as many nodes as you need")
+            raise RuntimeError("A test can have only one simulated cluster. Give it as many nodes as you need.")
         world.add_nodes(
             nodes,
             NodeSettings(
@@ -302,7 +302,9 @@ class SimulatedClusters:
         __tracebackhide__ = True
         result = self._world.run(lambda _: test)
         if findings := self._world.findings():
-            raise AssertionError("the run has found:\n" + "\n".join(f"  - {each}" for each in findings))
+            raise AssertionError(
+                "The simulation found these problems:\n" + "\n".join(f"  - {each}" for each in findings)
+            )
         return result
 
     def report(self) -> str:

@@ -47,7 +47,7 @@ def encoded_state(entity_type: EntityType, state: Any) -> bytes:
         msgspec.msgpack.decode(encoded, type=entity_type.state, dec_hook=loaded)
     except UNDECODABLE as error:
         raise AssertionError(
-            f"{name} holds something that its declaration does not allow, so its snapshots cannot be read: {error}\n"
+            f"{name} holds a value that its declared types do not allow, so its snapshots cannot be read: {error}\n"
             f"{indented(shown(state))}"
         ) from error
     return encoded
@@ -74,16 +74,16 @@ def check_foldings(entity_type: EntityType, stream: str, history: Sequence[Store
         raise AssertionError(_impure(entity_type, stream, history, state, again))
     if live is not None and not same_state(entity_type, encoded, encoded_state(entity_type, live)):
         raise AssertionError(
-            f"{stream}, {call}: the state in memory is not the one that the events give, so it will be gone when the "
-            f"entity is next made from its journal. Only @applies methods may change the state, and they may depend on "
-            f"nothing but state and event\n{indented(differences('the events give', state, 'in memory is', live))}"
+            f"{stream}, {call}: the state in memory differs from the state that the events give, so the difference "
+            "will be lost at the next recovery. Only @applies methods may change the state, and they may depend only "
+            f"on the state and the event.\n{indented(differences('the events give', state, 'in memory is', live))}"
         )
     why = not_given_again(state, encoded)
     if why is not None:
         text = (
-            f"no snapshot is kept of such a {entity_type.state.__qualname__}: {why}. It works, but each recovery reads "
-            "all events of the entity. Let its fields hold just what they declare (a dict rather than a defaultdict), "
-            "and each object that changes be in one place"
+            f"No snapshot is kept of this {entity_type.state.__qualname__}: {why}. The entity works, but each recovery "
+            "replays all its events. Store only the declared types in its fields (a dict, not a defaultdict), and do "
+            "not refer to one mutable object from two places."
         )
         warnings.warn(text, stacklevel=_CALLER)
     return state
@@ -93,9 +93,9 @@ def _impure(entity_type: EntityType, stream: str, history: Sequence[StoredEvent]
     number = _first_difference(entity_type, stream, history)
     event = "an event" if number is None else f"event {number} ({history[number - 1][1]!r})"
     return (
-        f"{stream}: applying {event} twice to the same state gave two different states. The method of "
-        f"{entity_type.state.__qualname__} that applies it depends on something other than state and event (a clock, "
-        "randomness, a variable outside): decide such things in the command, and let the event carry them\n"
+        f"{stream}: applying {event} twice to the same state gave two different states. Its @applies method in "
+        f"{entity_type.state.__qualname__} is not deterministic: it uses a clock, randomness or an outside variable. "
+        "Compute such values in the command, and put them in the event.\n"
         f"{indented(differences('once', state, 'again', again))}"
     )
 

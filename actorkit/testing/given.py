@@ -150,7 +150,9 @@ def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int =
     history: list[StoredEvent] = []
     for sequence, event in enumerate(events, 1):
         if not isinstance(event, Event):
-            raise DeclarationError(f"{event!r} is no event: give the history of {entity_type.name} as instances")
+            raise DeclarationError(
+                f"{event!r} is not an event. Give the history of {entity_type.name} as event instances."
+            )
         payload, _ = entity_type.codec.encode(event)
         history.append((sequence, event.event_name, event.event_version, payload, at))
     pid = PersistenceId.checked(entity_type.name, id)

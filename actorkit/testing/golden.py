@@ -26,19 +26,19 @@ from actorkit.testing.rendering import shown
 
 __all__ = ["GoldenEvent", "GoldenFile", "GoldenHistory", "golden_events"]
 
-_UPDATE = "run pytest with --golden-update, look at what it has added, and commit the file"
+_UPDATE = "Run pytest with --golden-update, review what it added, and commit the file."
 _READ_OLD = (
-    "journals hold such events. Give new members a default with added(default=...); for any other change "
-    "raise the event's version in its class line and lift the old form with @upcasts(event, version=<the old one>)"
+    "Journals hold such events. Give new fields a default with added(default=...). For any other change, raise the "
+    "event's version and convert the old events with @upcasts(event, version=<the old one>)."
 )
-_KEEP = "journals hold such events: keep the class and its @applies method, also if nothing emits it any more"
+_KEEP = "Journals hold such events. Keep the class and its @applies method, even if nothing emits it any more."
 _GONE = (
-    "a member that was renamed keeps its stored name with field(name=...), or the event gets a new version and an "
-    "upcaster; one that was dropped on purpose goes into the entry's list 'ignored'"
+    "For a renamed field, keep the stored name with field(name=...), or give the event a new version and an upcaster. "
+    "For a field that was dropped on purpose, add its name to the entry's list 'ignored'."
 )
 _STATE = (
-    "the same events give another state than they gave before, so entities change when they are next recovered. Decide "
-    "new things in new events; if the past is to count otherwise on purpose, set the history's 'state' to null"
+    "The same events now give a different state, so entities will change at their next recovery. Put new behaviour in "
+    "new events. If the change is intended, set the history's 'state' to null."
 )
 
 
@@ -98,19 +98,22 @@ def golden_events(
         check.history(number, known)
     if file.entity != entity_type.name:
         check.problem(
-            f"it is of {file.entity!r}, and the class is stored as {entity_type.name!r}",
-            f"keep the stored name in the class line, as in class {actor.__name__}(..., name={file.entity!r})",
+            f"the file is for {file.entity!r}, but the class is stored as {entity_type.name!r}",
+            f"Keep the stored name, as in class {actor.__name__}(..., name={file.entity!r}).",
         )
     missing = _emitted(entity_type) - {(event.name, event.version) for each in file.histories for event in each.events}
     lacking = missing - {(event.event_name, event.event_version) for event in history}
     if lacking:
-        check.problem(f"the test's history has no {_named(lacking)}", "add an example of each, in an order that can be")
+        check.problem(
+            f"the test's history has no {_named(lacking)}",
+            "Add an example of each, in an order that could really occur.",
+        )
     if update:
         check.raise_problems()
         _update(path, file, entity_type, history if missing else ())
         return
     if missing - lacking:
-        check.problem(f"it has no {_named(missing - lacking)}, which {entity_type.name} emits now", _UPDATE)
+        check.problem(f"the file has no {_named(missing - lacking)}, which {entity_type.name} emits now", _UPDATE)
     for what in check.unrecorded:
         check.problem(what, _UPDATE)
     check.raise_problems()
@@ -155,7 +158,8 @@ class _Check:
                 entity_type.appliers[type(event)](state, event)
             except Exception as error:  # noqa: BLE001 - whatever the author's method raises is the finding
                 self.problem(
-                    f"{where}: applying it failed: {error!r}", "what was once accepted must be applied for ever"
+                    f"{where}: applying it failed: {error!r}",
+                    "An @applies method must accept every event that was ever stored.",
                 )
         if known.state is not None and len(self._problems) == before:
             self._state(f"history {number}", known.state, state)
@@ -164,7 +168,7 @@ class _Check:
         today = event.event_version
         known = stored.reads_as.get(str(today))
         if known is None:
-            self.unrecorded.append(f"{where} is lifted to version {today}, which nobody has looked at yet")
+            self.unrecorded.append(f"{where} is upcast to version {today}, and the result has not been reviewed yet")
             return
         for what, gone in _changes(known, _members(event), stored.ignored):
             self.problem(f"{where}: {what}", _GONE if gone else _READ_OLD)
@@ -195,9 +199,9 @@ def _changes(known: Mapping[str, Any], today: Mapping[str, Any], ignored: Sequen
         if name in ignored:
             continue
         if name not in today:
-            yield f"its member {name!r} ({shown(value)}) is not read any more", True
+            yield f"its field {name!r} ({shown(value)}) is not read any more", True
         elif today[name] != value:
-            yield f"its member {name!r} was read as {shown(value)}, and is now {shown(today[name])}", False
+            yield f"its field {name!r} was read as {shown(value)}, and is now {shown(today[name])}", False
 
 
 def _emitted(entity_type: EntityType) -> set[tuple[str, int]]:
@@ -214,7 +218,7 @@ def _read(path: Path, entity_type: EntityType) -> GoldenFile:
     try:
         return msgspec.json.decode(path.read_bytes(), type=GoldenFile)
     except msgspec.MsgspecError as error:
-        raise AssertionError(f"{path} is no golden file: {error}; take it back from version control") from error
+        raise AssertionError(f"{path} is not a valid golden file: {error}. Restore it from version control.") from error
 
 
 def _update(path: Path, file: GoldenFile, entity_type: EntityType, history: Sequence[Event]) -> None:

@@ -36,9 +36,9 @@ class Deaths(msgspec.Struct, frozen=True, kw_only=True):
         keyed = [name for name in self.twice if name not in self.unkeyed]
         return "\n".join(
             [
-                f"{self.run} has ended after each of {len(self.boundaries)} deaths; functions that can act",
+                f"{self.run} finished after each of {len(self.boundaries)} crashes. Step functions that can run",
                 f"    twice, under the same step_key():  {', '.join(keyed) or 'none'}",
-                f"    twice, and nobody could tell:      {', '.join(self.unkeyed) or 'none'}",
+                f"    twice, without a step_key():       {', '.join(self.unkeyed) or 'none'}",
                 f"    never:                             {', '.join(self.never) or 'none'}",
             ]
         )

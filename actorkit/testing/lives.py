@@ -131,14 +131,14 @@ class Lives:
         """
         __tracebackhide__ = True
         if running_loop() is not None:
-            raise RuntimeError("this runs on loops of its own: call it in a test that is not async")
+            raise RuntimeError("This function runs its own event loops. Call it in a test that is not async.")
         try:
             self._loop.run_until_complete(self._main())
         except BaseException as raised:  # noqa: BLE001 - it is raised again, with a note
             error = self._unending() if self._counts and isinstance(raised, SimulationStuck) else raised
             if self._dies_at:
                 last = self._expected[self._dies_at - 1]
-                error.add_note(f"after death {self._dies_at} of {len(self._expected)}, when {last}")
+                error.add_note(f"after crash {self._dies_at} of {len(self._expected)}, when {last}")
             raise error.with_traceback(_of_the_story(error.__traceback__)) from error.__cause__
         finally:
             for system in self._systems:
@@ -148,9 +148,9 @@ class Lives:
     def _unending(self) -> AssertionError:
         note = self._note
         if note is None:
-            return AssertionError(f"{self._run} does not begin")
+            return AssertionError(f"{self._run} does not start.")
         facts = [f"it is {note.phase}", note.step and f"at {note.step}", note.why]
-        return AssertionError(f"{self._run} does not end: {', '.join(filter(None, facts))}")
+        return AssertionError(f"{self._run} does not finish: {', '.join(filter(None, facts))}")
 
     async def _main(self) -> None:
         loop, lives = self._loop, 0
@@ -221,7 +221,7 @@ class Lives:
         if append.stream == self._run:
             self.history += append.events
             self._changed.set()
-        stored = ", ".join(event.type for event in append.events) or "what is no event"
+        stored = ", ".join(event.type for event in append.events) or "a record without an event"
         await self._pass(f"{append.stream} had stored {stored}")
 
     async def _act(self, name: str, call: FunctionCall) -> Any:
@@ -234,7 +234,7 @@ class Lives:
 
         under_key.set(asked)
         try:
-            result = await _ReportingWaits(call.begin(), partial(self._dies, f"{name} was under way"))
+            result = await _ReportingWaits(call.begin(), partial(self._dies, f"{name} was running"))
         except Exception as error:
             await self._pass(f"{name} had raised {type(error).__name__}")
             raise
@@ -253,8 +253,8 @@ class Lives:
         self.passed.append(boundary)
         if self._expected and self._expected[number - 1] != boundary:
             why = (
-                f"this run is not like the one without a death, when {self._expected[number - 1]}, and now {boundary}: "
-                "see that `before` resets all that functions and the rest of the story share"
+                f"This run differs from the one without a crash: there {self._expected[number - 1]}, and here "
+                f"{boundary}. Make `before` reset all the state that the steps and the test share."
             )
             tell = partial(self._life.set_exception, AssertionError(why))
         elif number == self._dies_at:

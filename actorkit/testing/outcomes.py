@@ -79,7 +79,9 @@ class Expectations(Generic[A, S, E, R]):
             cls = wanted if isinstance(wanted, type) else type(wanted)
             if cls not in declared and cls is not Deleted:
                 known = ", ".join(sorted(event.__name__ for event in declared))
-                raise self._unlike(f"it never emits {cls.__name__}, only {known}: correct the test or the declaration")
+                raise self._unlike(
+                    f"the entity never emits {cls.__name__}, only {known}. Correct the test or the declaration."
+                )
         actual = self._did.emitted
         if len(expected) != len(actual) or not all(map(_matches, expected, actual)):
             raise self._unlike(mismatch(expected, actual))
@@ -132,11 +134,11 @@ class Expectations(Generic[A, S, E, R]):
             as_expected = isinstance(refusal, expected)
             wanted = f"{expected.__name__} (code {expected.code!r})"
         if not as_expected:
-            raise self._unlike(f"expected a refusal with {wanted}, and it was refused otherwise:\n{_refusal(refusal)}")
+            raise self._unlike(f"expected a rejection with {wanted}, but got another one:\n{_refusal(refusal)}")
         given = {name: refusal.details.get(name, "(absent)") for name in details}
         if given != details:
             raise self._unlike(
-                f"the refusal's details differ:\n{indented(differences('expected', details, 'actual', given))}"
+                f"the rejection's details differ:\n{indented(differences('expected', details, 'actual', given))}"
             )
         self._foreseen = True
         return self
@@ -237,14 +239,16 @@ class Expectations(Generic[A, S, E, R]):
             if reminder.name == name and fits and due in (None, _utc(reminder.at_us)):
                 return self
         what = f"{name!r}{'' if due is None else f' at {due}'}{'' if wanted is None else f': {told(wanted)}'}"
-        raise self._unlike(f"expected the reminder:\n{indented(what)}\nit has set:\n{self._reminders()}")
+        raise self._unlike(f"expected the reminder:\n{indented(what)}\nscheduled:\n{self._reminders()}")
 
     def forgets(self, name: str) -> Self:
         """Expects the reminder called `name` to be cancelled."""
         __tracebackhide__ = True
         self._must_have_succeeded()
         if not any(reminder.name == name and not reminder.at_us for reminder in self._did.reminded):
-            raise self._unlike(f"expected it to take the reminder {name!r} back, and it has set:\n{self._reminders()}")
+            raise self._unlike(
+                f"expected the reminder {name!r} to be cancelled, but the command did this:\n{self._reminders()}"
+            )
         return self
 
     # ------------------------------------------------------------------------------------------------------ messages
@@ -253,17 +257,19 @@ class Expectations(Generic[A, S, E, R]):
         __tracebackhide__ = True
         did = self._did
         if did.rejected is not None:
-            raise self._unlike(f"it was refused:\n{_refusal(did.rejected)}") from did.rejected
+            raise self._unlike(f"the call was rejected:\n{_refusal(did.rejected)}") from did.rejected
         if did.error is not None:
-            raise self._unlike(f"it failed: {did.error!r}; its caller would get HandlerFailed") from did.error
+            raise self._unlike(
+                f"the handler raised {did.error!r}, so its caller would get HandlerFailed"
+            ) from did.error
 
     def _must_have_been_rejected(self) -> Rejected:
         __tracebackhide__ = True
         did = self._did
         if did.error is not None:
-            raise self._unlike(f"expected a refusal, and it failed: {did.error!r}") from did.error
+            raise self._unlike(f"expected a rejection, but the handler raised {did.error!r}") from did.error
         if did.rejected is None:
-            raise self._unlike(f"expected a refusal, and it was not refused:\n{self._ending()}")
+            raise self._unlike(f"expected a rejection, but the call succeeded:\n{self._ending()}")
         return did.rejected
 
     def _must_be_foreseen(self) -> None:
@@ -314,7 +320,7 @@ def _messages(calls: Sequence[Call[Any]]) -> str:
 
 def _reminder(reminder: Reminded) -> str:
     if reminder.call is None:
-        return f"{reminder.name!r}: taken back"
+        return f"{reminder.name!r}: cancelled"
     return f"{reminder.name!r} at {_utc(reminder.at_us)}: {told(reminder.call)}"
 
 

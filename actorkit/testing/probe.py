@@ -66,7 +66,7 @@ class Probe(Actor[Any]):
     def receive(self, message: Any) -> Any:
         """Records the message, and answers it as scripted."""
         if len(self._unread) >= _UNREAD_MAX:
-            raise OverflowError(f"{_UNREAD_MAX} messages have come that no expect() has asked for")
+            raise OverflowError(f"The probe has {_UNREAD_MAX} unread messages. Read them with expect().")
         self.received.append(message)
         self._unread.append(message)
         self._arrived.set()
@@ -94,14 +94,15 @@ class Probe(Actor[Any]):
         """
         __tracebackhide__ = True
         if not await self._has_come(within_s):
-            before = f"; before came\n{indented(numbered(self.received[-10:]))}" if self.received else ""
+            before = f"; earlier messages:\n{indented(numbered(self.received[-10:]))}" if self.received else ""
             raise AssertionError(
-                f"{self._name}: expected {shown(wanted)}, and nothing came within {within_s:g} s{before}"
+                f"{self._name}: expected {shown(wanted)}, but nothing arrived within {within_s:g} s{before}"
             )
         message = self._unread.popleft()
         if not _fits(wanted, message):
             raise AssertionError(
-                f"{self._name}: another message came\n{indented(differences('expected', wanted, 'received', message))}"
+                f"{self._name}: a different message arrived\n"
+                f"{indented(differences('expected', wanted, 'received', message))}"
             )
         return message
 
@@ -109,7 +110,9 @@ class Probe(Actor[Any]):
         """Asserts that no message waits, and that none comes within ``for_s`` seconds."""
         __tracebackhide__ = True
         if await self._has_come(for_s):
-            raise AssertionError(f"{self._name}: expected nothing, and there came\n{indented(numbered(self._unread))}")
+            raise AssertionError(
+                f"{self._name}: expected nothing, but these messages arrived:\n{indented(numbered(self._unread))}"
+            )
 
     async def _has_come(self, within_s: float) -> bool:
         if not self._unread:

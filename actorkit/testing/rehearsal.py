@@ -56,12 +56,12 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         stream, reminder = str(self.pid), self.reminders.get(name)
         if reminder is None:
             there = ", ".join(map(repr, self.reminders)) or "none"
-            raise AssertionError(f"{stream} has no reminder {name!r}; it has: {there}")
+            raise AssertionError(f"{stream} has no reminder {name!r}. Its reminders are: {there}")
         stored = decode_stored_call(reminder.call)
         if stored.target != stream:
             raise AssertionError(
-                f"the reminder {name!r} of {stream} is a message to {stored.target}, which is sent when it is due: "
-                "there is nothing for this entity to do"
+                f"The reminder {name!r} of {stream} is a message to {stored.target}, so this entity does nothing when "
+                "it is due. Test the receiver instead."
             )
         delivery: Call[None] = Call(NOWHERE, self.pid, DELIVERY, (stream, name, ((reminder.at_us, reminder.call),)))
         [message] = delivered(delivery, self.entity_type)
@@ -156,8 +156,8 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
             if (str(call.pid), call.handler.name, call.encoded_args) == wanted:
                 return call
         raise AssertionError(
-            f"{self.after.pid} sends {asked.handler} to {asked.target}, a call that its handler has not made: make it "
-            "there, with self.get(...)"
+            f"{self.after.pid} sends {asked.handler} to {asked.target}, but its handler did not create that call. "
+            "Create it in the handler, with self.get(...)."
         )
 
 

@@ -126,10 +126,9 @@ def _compare(run: str, first: Sequence[_Place], again: Sequence[_Place], where: 
         if not one.is_like(other):
             after = one.after or other.after
             raise AssertionError(
-                f"{run} comes to other steps when its body is run again {where}, "
-                f"{f'after {after}' if after else 'at its beginning'}:\n"
-                f"    at first  {_shown(one, other)}\n"
-                f"    then      {_shown(other, one)}"
+                f"{run} is not deterministic. It takes other steps when it is replayed {where}, "
+                f"{f'after {after}' if after else 'at its beginning'}:\n    at first  {_shown(one, other)}\n    then   "
+                f"   {_shown(other, one)}"
             )
 
 
@@ -221,7 +220,9 @@ def _elsewhere(
     """Replays it in other processes, at the same time."""
     function = workflow.function
     if "<locals>" in function.__qualname__:
-        raise AssertionError(f"another process cannot find {function.__qualname__}: put it at the top of a module")
+        raise AssertionError(
+            f"Another process cannot import {function.__qualname__}. Define it at the top level of a module."
+        )
     code: CodeType = function.__code__
     task = _ReplayJob(sys.path, function.__module__, code.co_filename, function.__qualname__, run, events)
     command = [sys.executable, "-c", f"from {__name__} import replay_as_asked; replay_as_asked()"]
@@ -239,7 +240,7 @@ def _elsewhere(
         for seed, process in zip(_HASH_SEEDS, processes, strict=True):
             answer, said = process.communicate(msgspec.msgpack.encode(task), timeout=_PROCESS_MAX_S)
             if process.returncode:
-                raise AssertionError(f"another process cannot replay {run}:\n{said.decode(errors='replace')}")
+                raise AssertionError(f"Another process cannot replay {run}:\n{said.decode(errors='replace')}")
             yield seed, msgspec.msgpack.decode(answer, type=list[_Place])
     finally:
         for process in processes:

@@ -48,7 +48,7 @@ def expected_call(made: object, example: str) -> Call[Any]:
         return call
     if isinstance(made, Coroutine):
         made.close()
-    raise TypeError(f"expected one call of a command or query, as in {example}, and got {made!r}")
+    raise TypeError(f"Expected one call of a command or query, as in {example}, but got {made!r}.")
 
 
 def same_call(one: Call[Any], other: Call[Any]) -> bool:

@@ -127,7 +127,7 @@ class ActorSystems:
         finally:
             self.loop.close()
         if left:
-            raise AssertionError("the test has left behind:\n" + "\n".join(f"  - {each}" for each in left))
+            raise AssertionError("The test left these behind:\n" + "\n".join(f"  - {each}" for each in left))
         return result
 
     async def _stop(self) -> None:
@@ -137,8 +137,7 @@ class ActorSystems:
     def _left(self) -> list[str]:
         left = [f"a task: {line}" for line in self.loop.waiting()]
         left += [
-            f"an exception that nobody handled: {each.get('exception') or each.get('message')!r}"
-            for each in self.loop.unhandled
+            f"an unhandled exception: {each.get('exception') or each.get('message')!r}" for each in self.loop.unhandled
         ]
         return left + [f"a journal that has failed: {failure}" for failure in self._failures]
 

@@ -262,7 +262,9 @@ class Drive:
                 self._end(execution, execution.ending)
                 return
             if steps.is_busy and self._is_too_long(execution):
-                self._hold(f"{TOO_LONG}: add run.again(...) and retry it, or cancel it")
+                self._hold(
+                    f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
+                )
                 return
             if self._suspects:
                 self._check_suspects(execution)
@@ -350,7 +352,10 @@ class Drive:
         services, children = self._services, self._steps.children
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
         if timer_us is None and not execution.waits and not children:
-            self._hold("it waits for something that never comes: neither a step nor a signal nor a time")
+            self._hold(
+                "The workflow function waits for something that can never happen. It may await only steps, signals and "
+                "timers."
+            )
         elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
             self._stay(execution, is_awaited=True)
         elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
@@ -442,10 +447,10 @@ class Drive:
             elif isinstance(ending, Replaced):
                 more["again"] = ending.again
             else:
-                more["result"], _ = self._workflow.signature.reply.store(ending.value, "its result")
-                check_size("its result", more["result"], GIVEN_MAX_BYTES)
+                more["result"], _ = self._workflow.signature.reply.store(ending.value, "the result")
+                check_size("the result", more["result"], GIVEN_MAX_BYTES)
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
-            self._hold(f"what it ends with cannot be stored: {error}")
+            self._hold(f"The run's result or rejection cannot be stored: {error}")
         else:
             self._save(Phase.DONE, activity, **more)
 

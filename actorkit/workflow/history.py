@@ -178,13 +178,13 @@ class RunStatus(msgspec.Struct, frozen=True):
     """The phase of a run, and what the run is doing."""
 
     phase: str
-    """``running``, ``waiting``, ``held``, ``done``, ``refused`` or ``stuck``; empty: it was never started."""
+    """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if the run was never started."""
     why: str
-    """The reason why the run does not go on, or was refused; for people."""
+    """Why the run is not progressing, or why it was rejected, in words."""
     waits: dict[str, str]
-    """The signals that it waits for, each with the digest of what it has to be about; that may be empty."""
+    """The signals that the run waits for, each with the digest of its `about` value, which may be empty."""
     step: str = ""
-    """The current step, such as ``charge`` or ``Wallet.hold``. Of several, one that has failed comes first."""
+    """The current step, such as `charge` or `Wallet.hold`. Among concurrent steps, a failing one is shown."""
     attempt: int = 0
     """The current attempt of that step, from 1; between two attempts, the one that has failed."""
     error: str = ""

@@ -115,7 +115,7 @@ class Saver:
         """Sends all progress, and ``more`` fields of ``Advance``. Without an execution only the phase changes."""
         outcomes = self._outcomes
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
-            hint = "run.again(...) begins a new one"
+            hint = "Use run.again(...) to start a new history."
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
         if execution is not None:
             more = self._progress_of(execution, is_end=phase == Phase.DONE) | more

@@ -32,7 +32,7 @@ class StepFunction(Generic[P, R]):
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)"
             )
         if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
-            raise DeclarationError(f"{function.__qualname__} needs at least one attempt, and some time for each")
+            raise DeclarationError(f"{function.__qualname__} needs attempts of at least 1 and a positive timeout_s.")
         if timeout_s is not None and not is_async:
             raise DeclarationError(
                 f"{function.__qualname__} cannot have timeout_s, because a plain def runs in a thread, which cannot be "
@@ -115,7 +115,7 @@ def step(*, name: str = "", attempts: int | None = None, timeout_s: float | None
 def step(
     function: Any = None, /, *, name: str = "", attempts: int | None = None, timeout_s: float | None = None
 ) -> Any:
-    """Declares a function whose outcome a workflow keeps: what it does outside happens **at least once**.
+    """Declares a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
     ::
 
@@ -123,37 +123,62 @@ def step(
         async def charge_card(card: str, cents: int) -> str:
             return await payments.charge(card, cents, idempotency_key=step_key())
 
-    ``raise Rejected`` ends it with a refusal. After any other error it is tried again, after 20 ms at first and up to
-    30 s later, for ever; or ``attempts`` times, and then it is refused with ``StepFailed``, though it may have
-    happened. Attempts count across restarts. When the workflow stops waiting for the step, the attempt is cancelled.
-    ``timeout_s`` limits one attempt. Its arguments and its result are stored, so they are declared and encodable, as a
-    command's are. ``name`` keeps its outcomes known where the function is renamed.
+    Raising `Rejected` ends the step without a retry. Any other exception is retried with exponential backoff, from 20
+    ms to 30 s. When the workflow stops waiting for the step, the current attempt is cancelled. Outside of a workflow,
+    the function is called directly.
 
-    A plain ``def`` runs in the system's thread pool (``WorkflowSettings.threads_max``), and is awaited like any other
-    step. It cannot be interrupted: a cancellation waits until it returns, and it cannot have ``timeout_s``. A parameter
-    with the default ``inject(...)`` gets a dependency, and is not stored.
+    A plain `def` runs in the system's thread pool (`WorkflowSettings.threads_max`), and is awaited like any other step.
+    It cannot be interrupted: a cancellation waits until it returns, and it cannot have `timeout_s`. A parameter with
+    the default `inject(...)` receives a dependency, and is not stored.
+
+    Args:
+        function: The function, when the decorator is used without parentheses. Its parameters and its result need
+            serializable type annotations.
+        name: The name under which outcomes are recorded. Defaults to the function's name. Give the old name when you
+            rename the function.
+        attempts: The maximum number of attempts, counted across restarts; unlimited by default. After the last one the
+            step raises `StepFailed`, although an attempt may have taken effect.
+        timeout_s: The time limit for one attempt, in seconds. An attempt that times out has failed.
+
+    Raises:
+        DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
     """
     make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s)
     return make if function is None else make(function)
 
 
 def step_key() -> str:
-    """The key of the step that runs here: the same for all attempts, also by other processes. Give it to whoever is
-    called, so that they do it once. Raises ``RuntimeError`` outside of a workflow's step."""
+    """Returns an idempotency key for the current step. It is the same in every attempt, on every node.
+
+    Pass it to the service that the step calls, so that retries take effect only once.
+
+    Raises:
+        RuntimeError: Called outside of a workflow's step.
+    """
     key = under_key.get(None)
     if key is None:
-        raise RuntimeError("there is a step_key() only in a function marked with @step that a workflow has awaited")
+        raise RuntimeError(
+            "step_key() was called outside of a workflow step. Call it in a function marked with @step that a workflow "
+            "awaits."
+        )
     return key()
 
 
 def publish(part: object, *, channel: str = "") -> None:
-    """Streams a part of a step's output, such as a word, a line or its progress.
+    """Streams a chunk of output from a `@step` function, such as a token, a line or a progress figure.
 
-    Readers of ``system.get(answer, "a-1").parts(channel=...)`` get the part at once. It is a number, text, bytes or a
-    date, or a list or dict of these, of up to 64 KiB. Outside of a workflow's step the call does nothing.
+    Readers of `system.get(answer, "a-1").parts()` receive it at once. Outside of a workflow, this does nothing.
 
-    Raises ``TypeError`` for other values, and ``ValueError`` for an invalid channel name. Raises ``RuntimeError`` while
-    another step of the run publishes in the same channel, and beyond 16 MiB per step and channel or 256 channels.
+    Args:
+        part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
+        channel: The name of the channel. Readers select it with `parts(channel=...)`.
+
+    Raises:
+        TypeError: The value has another type or is too large.
+
+        ValueError: The channel name is invalid.
+        RuntimeError: Another step of the run is publishing in the same channel, the step has published 16 MiB in this
+            channel, or there are more than 256 channels.
     """
     say = publisher.get(None)
     if say is not None:

@@ -135,7 +135,7 @@ async def run(
                 await projections.problem(PoolStates)  # Waits for the retries of dead letters.
                 stopped.set()
             for day in await export(projections, parquet):
-                say(f"{parquet}/day={day} is written")
+                say(f"Wrote {parquet}/day={day}")
             with suppress(TimeoutError):
                 async with asyncio.timeout(every_s):
                     await stopped.wait()

@@ -28,7 +28,7 @@ Version = Annotated[int, Meta(ge=1)]
 
 
 class PoolAnswer(Struct, frozen=True, gc=False):
-    """What a write to a pool answers. ``reserved`` may exceed ``capacity``, since a pool may shrink."""
+    """The pool after a write. `reserved` may exceed `capacity`, because a pool can shrink."""
 
     pool_id: PoolId
     capacity: Count
@@ -38,7 +38,7 @@ class PoolAnswer(Struct, frozen=True, gc=False):
 
 
 class PoolDescription(Struct, frozen=True):
-    """A pool with its attributes; those it lacks are null, and no labels are an empty object."""
+    """A pool with its attributes. Missing attributes are null. Without labels, `labels` is an empty object."""
 
     pool_id: PoolId
     capacity: Count
@@ -52,7 +52,7 @@ class PoolDescription(Struct, frozen=True):
 
 
 class PoolView(Struct, frozen=True):
-    """A pool as the read model holds it, and as availability answers it."""
+    """A pool's entry in the read model, as availability queries return it."""
 
     pool_id: PoolId
     capacity: Count
@@ -65,7 +65,7 @@ class PoolView(Struct, frozen=True):
 
 
 class ReserveAnswer(Struct, frozen=True, gc=False):
-    """A grant. A retry of the same reservation answers what the first one did."""
+    """A granted reservation. A retry of the same reservation gets the same response."""
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -86,7 +86,7 @@ class ReleaseAnswer(Struct, frozen=True, gc=False):
 
 
 class ReservationAnswer(Struct, frozen=True, gc=False):
-    """A reservation as it is."""
+    """The current state of a reservation."""
 
     reservation_id: ReservationId
     pool_id: PoolId
@@ -96,7 +96,7 @@ class ReservationAnswer(Struct, frozen=True, gc=False):
 
 
 class AsOf(Struct, frozen=True, gc=False):
-    """When an availability answer was read, and how old the oldest of its sources was then."""
+    """The time of an availability query, and how stale its data may have been at that time."""
 
     time: datetime
     oldest_source_ms: Count

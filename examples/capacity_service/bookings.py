@@ -104,7 +104,7 @@ class CapacityRule(NamedTuple):
             return cls(None, int(text))
         fraction = float(text)
         if not 0 < fraction <= 1000:
-            raise ValueError(f"{text} is not a fraction of the peak demand: expected more than 0")
+            raise ValueError(f"{text} is not a valid fraction of the peak demand. Give a number above 0.")
         return cls(fraction, 0)
 
     def capacity(self, peak: int) -> int:

@@ -27,8 +27,8 @@ from examples.capacity_service.replay import replay
 from examples.capacity_service.settings import NodeSettings, Seconds, option, parse_address, read_config
 
 _JOURNAL_HELP = (
-    "sqlite:///FILE, sqlite:////FILE from the root, or postgresql://HOST/DATABASE; all nodes with the same one are one "
-    "cluster."
+    "The journal's URL: sqlite:///RELATIVE, sqlite:////ABSOLUTE or postgresql://HOST/DATABASE. Nodes with the same "
+    "journal form one cluster."
 )
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 
@@ -37,7 +37,7 @@ _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 def cli() -> None:
     """The capacity service: sells a limited capacity without ever overselling it.
 
-    Without a command it runs `cluster`, which starts three nodes with HTTP on the ports 8080 to 8082.
+    Without a command it runs `cluster`, which starts three nodes with HTTP on ports 8080 to 8082.
     """
 
 
@@ -48,7 +48,7 @@ def _default_name() -> str:
 
 def _check_name(context: click.Context, param: click.Parameter, value: str) -> str:
     if _NAME.fullmatch(value) is None:
-        raise click.BadParameter("a name has 1 to 64 characters out of A-Z a-z 0-9 _ . -", context, param)
+        raise click.BadParameter("A name must have 1 to 64 characters out of A-Z a-z 0-9 _ . -", context, param)
     return value
 
 
@@ -59,73 +59,82 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     is_eager=True,
     expose_value=False,
     callback=read_config,
-    help="A TOML file with these options as keys; the command line and the environment win over it.",
+    help="A TOML file with these options as keys. The command line and the environment override it.",
 )
 @option(
     "--name",
     default=_default_name,
     callback=_check_name,
-    show_default="the host's name and something random",
-    help="The node's name, which no other node of its cluster has.",
+    show_default="the host name with a random suffix",
+    help="A name that no other running node has.",
 )
 @option(
     "--http",
     metavar="HOST:PORT",
     callback=parse_address,
     default="127.0.0.1:8080",
-    help="Where the clients' HTTP requests are taken.",
+    help="The address on which to serve HTTP clients.",
 )
 @option(
+    "--listen",
     "--remoting",
+    "remoting",
     metavar="HOST:PORT",
     callback=parse_address,
-    show_default="a free port of the address by which it reaches the journal",
-    help="Where the other nodes connect; clients do not.",
+    show_default="a free port",
+    help="The address on which to listen for other nodes.",
 )
 @option(
     "--advertise",
     metavar="HOST:PORT",
     callback=parse_address,
-    help="Where the peers reach this node, if that is not where it listens for them.",
+    help="The address that other nodes use, if it differs from --listen.",
 )
 @option(
     "--operations",
     metavar="HOST:PORT",
     callback=parse_address,
     default="127.0.0.1:9180",
-    help="Where health, metrics, members, shards and entities are shown; a free port where this one is taken.",
+    help="The address for health checks, metrics and inspection. If the port is taken, a free one is used.",
 )
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
 @option(
     "--shards",
     type=click.IntRange(1, 65536),
     default=256,
-    help="Of how many parts the journal is: fixed when it is created, the same for all nodes.",
+    help="The number of shards. It is fixed when the journal is created, and must be the same on all nodes.",
 )
 @option(
     "--http-tokens",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="A file with one bearer token a line, of which clients have to show one. Without it everybody is answered.",
+    help="A file with one bearer token per line. Clients must send one of them. Without this option, no token is "
+    "needed.",
 )
 @option(
     "--leave-delay-s",
     type=Seconds(0, 3600),
     default=0.0,
-    help="How long the node is not ready, and serves as before, until it begins to leave: what balancers need.",
+    help="Seconds for which a stopping node reports that it is not ready, for load balancers, before it hands off "
+    "its shards.",
 )
 @option(
     "--request-deadline-s",
     type=Seconds(0, 3600, min_open=True),
     default=5.0,
-    help="How long a request may take until it is answered that it was not done, or that nobody knows.",
+    help="Seconds after which a request is answered with status 503 (not executed) or 504 (outcome unknown).",
 )
 @option(
     "--released-memory-s",
     type=Seconds(0, min_open=True, max=10 * 365 * 86_400),
     default=86_400.0,
-    help="How long released reservations are remembered, at least.",
+    help="The minimum number of seconds for which released reservations are remembered.",
 )
-@option("--keys-max", type=click.IntRange(1), default=100_000, help="Idempotency keys that a pool remembers, at most.")
+@option(
+    "--keys-max",
+    type=click.IntRange(1),
+    default=100_000,
+    help="The maximum number of idempotency keys that a pool remembers.",
+)
 @option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
 @option("--secret-file", hidden=True, help="Deprecated and ignored.")
 @option(
@@ -135,10 +144,10 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     help="Deprecated: a file with the bearer tokens for POST /cluster/drain.",
 )
 def node(seeds: object, secret_file: str | None, **options: Any) -> None:
-    """Runs one node until SIGTERM or SIGINT.
+    """Run one node until SIGTERM or SIGINT.
 
-    It hands over what it has and ends with 0; a second signal ends it at once. Each option is also an environment
-    variable.
+    On a signal the node hands off its shards and exits with status 0. A second signal stops it at once. Each option can
+    also be set by an environment variable.
     """
     settings = NodeSettings(**options)
     # A node that cannot start says one line and no more, so what it logs while it starts is held back until it has.
@@ -166,19 +175,19 @@ def node(seeds: object, secret_file: str | None, **options: Any) -> None:
 
 
 @cli.command()
-@option("--nodes", type=click.IntRange(1, 100), default=3, help="How many nodes.")
+@option("--nodes", type=click.IntRange(1, 100), default=3, help="The number of nodes.")
 @option(
     "--base-http",
     type=click.IntRange(1, 65535),
     default=8080,
-    help="The first node's HTTP port; then the next.",
+    help="The first node's HTTP port. The other nodes use the ports after it.",
 )
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
 @click.pass_obj
 def cluster(program: Program | None, nodes: int, base_http: int, journal: str) -> None:
-    """Starts several nodes as processes on this machine.
+    """Start several nodes as processes on this machine.
 
-    Ctrl-C or SIGTERM stops them all; a second one ends them at once.
+    Ctrl-C or SIGTERM stops them all gracefully. A second signal stops them at once.
     """
     log = LogWriter(sys.stderr)
     running = run_local_cluster(nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE)
@@ -191,19 +200,28 @@ def cluster(program: Program | None, nodes: int, base_http: int, journal: str) -
 
 @cli.command()
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
-@click.option("--database", metavar="URL", default="sqlite:///analytics.db", help="Where the table is.")
+@click.option(
+    "--database", metavar="URL", default="sqlite:///analytics.db", help="The URL of the database for the table."
+)
 @click.option(
     "--parquet",
     type=click.Path(file_okay=False, path_type=Path),
     default=Path("states"),
-    help="The directory of the days' files.",
+    help="The directory for the daily Parquet files.",
 )
-@click.option("--every", type=Seconds(1, 86_400), default=60.0, help="Seconds between two looks at the files.")
-@click.option("--once", is_flag=True, help="End when all that there is by now has been written.")
+@click.option(
+    "--every-s",
+    "--every",
+    "every",
+    type=Seconds(1, 86_400),
+    default=60.0,
+    help="Seconds between updates of the Parquet files.",
+)
+@click.option("--once", is_flag=True, help="Exit once the existing events have been written.")
 def analytics(journal: str, database: str, parquet: Path, every: float, once: bool) -> None:
-    """Writes every state of every pool to a table and to Parquet.
+    """Export every pool state to a table and to Parquet.
 
-    Nodes may run meanwhile. Until SIGTERM or SIGINT.
+    Runs until SIGTERM or SIGINT. It is safe to run while nodes are running.
     """
     # What only this needs: see docs/tutorials/analytics.md.
     try:
@@ -211,7 +229,9 @@ def analytics(journal: str, database: str, parquet: Path, every: float, once: bo
 
         from examples.capacity_service.analytics import run
     except ModuleNotFoundError as error:
-        raise click.ClickException(f"this needs {error.name}: pip install 'sqlalchemy[asyncio]' duckdb") from error
+        raise click.ClickException(
+            f"This command needs the package {error.name}. Install it with: pip install 'sqlalchemy[asyncio]' duckdb"
+        ) from error
     logs.configure(level="WARNING")
     try:
         asyncio.run(run(journal, database, parquet, every, once, click.echo))

@@ -62,7 +62,7 @@ def add_routes(
 
     async def drain(request: web.Request) -> web.Response:
         if operators is None or not operators.has(request.headers.get("Authorization", "")):
-            detail = "send an operator's token as Authorization: Bearer <token>"
+            detail = "Send an operator's token in the header Authorization: Bearer <token>."
             raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
         leave()
         return _json({"status": "leaving"})
@@ -103,7 +103,7 @@ class _FormerMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         traffic = self._app[TRAFFIC]
         requests = CounterMetricFamily(
-            "http_requests", "Requests, by how they ended.", labels=("method", "route", "status", "problem")
+            "http_requests", "Requests, by outcome.", labels=("method", "route", "status", "problem")
         )
         for labels, count in traffic.ended.items():
             requests.add_metric([str(label) for label in labels], count)

@@ -56,7 +56,9 @@ STATUSES: Final = {"pool-not-found": 404, "reservation-not-found": 404, "invalid
 """Of the refusals in ``domain`` that are not 409."""
 
 _DURATION: Final = Histogram(
-    "http_request_duration_seconds", "From a request's head to its answer.", ("method", "route", "status")
+    "http_request_duration_seconds",
+    "The time from receiving a request's headers to sending its response, in seconds.",
+    ("method", "route", "status"),
 )
 _duration_of: Final = lru_cache(maxsize=1_000)(_DURATION.labels)
 _log = structlog.get_logger("capacity_service")
@@ -90,7 +92,7 @@ def application(
             if not request.path.startswith("/health/"):
                 _admit(request, tokens)
             if stage() is Stage.STARTING and request.path != "/health/live":
-                raise Problem(503, "unavailable", "the node is starting", retryable=True)
+                raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
                 raise Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
             response = await handler(request)
@@ -131,13 +133,15 @@ def _admit(request: web.Request, tokens: BearerTokens | None) -> None:
     """Raises ``Problem`` for whoever may not ask."""
     if tokens is not None:
         if not tokens.has(request.headers.get("Authorization", "")):
-            detail = "send a valid token as Authorization: Bearer <token>"
+            detail = "Send a valid token in the header Authorization: Bearer <token>."
             raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
         return
     if is_foreign_page(request.headers.get("Host", ""), request.headers.get("Origin")):
         own = request.get_extra_info("sockname")
         if own is not None and is_local(str(own[0])):
-            raise Problem(403, "forbidden", "without tokens a node on loopback does not answer pages of other sites")
+            raise Problem(
+                403, "forbidden", "A node without --http-tokens does not accept requests from web pages of other sites."
+            )
 
 
 def _failed(request: web.Request, error: Exception) -> tuple[str, web.Response]:
@@ -208,14 +212,14 @@ class Calls:
 
     async def _read(self, request: web.Request, body: Body[T]) -> T:
         if request.content_type != "application/json":
-            raise Problem(415, "unsupported-media-type", "the Content-Type must be application/json")
+            raise Problem(415, "unsupported-media-type", "The Content-Type must be application/json.")
         try:
             if request.content.is_eof():  # as a rule, and then there is nothing to wait for
                 return body.decode(await request.read())
             async with asyncio.timeout(self._deadline_s):
                 return body.decode(await request.read())
         except (TimeoutError, web.RequestPayloadError):
-            raise Problem(400, "invalid-request", "the body did not arrive, or not as its headers say") from None
+            raise Problem(400, "invalid-request", "The body is incomplete, or does not match its headers.") from None
 
     # ------------------------------------------------------------------------------------------------------- reads
 
@@ -261,7 +265,7 @@ class Calls:
     async def pool(self, request: web.Request) -> web.Response:
         pool_id = request.match_info["pool_id"]
         if not is_id(pool_id):
-            raise Problem(400, "invalid-request", f"the pool id is not as it must be: expected {ID_WORDS}")
+            raise Problem(400, "invalid-request", f"The pool id is invalid: expected {ID_WORDS}")
         version, time_us = _moment(request)
         if version is None and time_us is None:
             return _json(await self._pool(pool_id).describe.options(deadline_s=self._deadline_s)())
@@ -273,13 +277,15 @@ class Calls:
                 raise PoolNotFound("there is no such pool") from None
             raise Problem(400, "invalid-request", str(error)) from None
         except TimeoutError:
-            raise Problem(503, "unavailable", "the journal was not read in time", retryable=True) from None
+            raise Problem(
+                503, "unavailable", "The journal could not be read in time. Retry later.", retryable=True
+            ) from None
         return _json(describe(pool_id, past.state))
 
     async def reservation(self, request: web.Request) -> web.Response:
         parts = split_full_id(request.match_info["reservation_id"])
         if parts is None:
-            raise Problem(400, "invalid-request", f"the id is not as it must be: expected {RESERVATION_WORDS}")
+            raise Problem(400, "invalid-request", f"The reservation id is invalid: expected {RESERVATION_WORDS}")
         pool_id, part = parts
         return _json(await self._pool(pool_id).reservation.options(deadline_s=self._deadline_s)(part))
 
@@ -302,7 +308,7 @@ def _key(request: web.Request, call: str) -> str | None:
     """Keys are scoped to call and pool; actorkit scopes them to the pool."""
     key = request.headers.get("Idempotency-Key")
     if key is not None and _is_key(key) is None:
-        raise Problem(400, "invalid-request", "an Idempotency-Key has 1 to 128 printable ASCII characters")
+        raise Problem(400, "invalid-request", "An Idempotency-Key must have 1 to 128 printable ASCII characters.")
     return None if key is None else f"{call}:{key}"
 
 
@@ -326,9 +332,9 @@ def _moment(request: web.Request) -> tuple[int | None, int | None]:
     """Version or time, where one is asked for."""
     version, moment = request.query.get("at_version"), request.query.get("at_time")
     if version is not None and moment is not None:
-        raise Problem(400, "invalid-request", "give at_version or at_time, not both")
+        raise Problem(400, "invalid-request", "Give at_version or at_time, not both.")
     if version is not None and _is_version(version) is None:
-        raise Problem(400, "invalid-request", f"at_version is a whole number of at most {VERSION_MAX}, as in 0 or 12")
+        raise Problem(400, "invalid-request", f"at_version must be a whole number from 0 to {VERSION_MAX}.")
     try:
         time_us = None if moment is None else to_us(parse_time(restore_plus(moment)))
         return None if version is None else int(version), time_us

@@ -35,7 +35,8 @@ RESERVATION_PATTERN: Final = rf"^{_ID}~{_PART}\Z"
 
 ID_WORDS: Final = "an id: 1 to 128 characters out of A-Z a-z 0-9 . _ : - and not . or .."
 RESERVATION_WORDS: Final = (
-    "a full reservation id, as it was answered: the pool's id, ~, and 1 to 129 characters out of A-Z a-z 0-9 . _ : ~ -"
+    "a full reservation id, as reserve returned it: the pool's id, ~, and 1 to 129 characters out of A-Z a-z 0-9 . _ : "
+    "~ -"
 )
 
 _id_matches: Final = re.compile(_ID).fullmatch

@@ -63,7 +63,9 @@ def _take(pool: PoolFacts, record: Recorded) -> Iterator[Violation]:
             pool.held[part] = pool.held.get(part, 0) + quantity
             pool.grants[record.sequence] = part, quantity
             if pool.reserved > pool.capacity:
-                what = f"{where} grants {quantity}: {pool.reserved} are reserved then of a capacity of {pool.capacity}"
+                what = (
+                    f"{where} grants {quantity}, so that {pool.reserved} are reserved of a capacity of {pool.capacity}"
+                )
                 yield Violation("A", record.stream, what)
         case "released":
             held = pool.held.get(part, 0)

@@ -67,7 +67,10 @@ async def run_local_cluster(
     the others go on. Raises ``ValueError``.
     """
     if base_http + nodes - 1 > _PORT_MAX:
-        raise ValueError(f"--base-http is at most {_PORT_MAX - nodes + 1} for {nodes} nodes: ports end there")
+        raise ValueError(
+            f"--base-http must be at most {_PORT_MAX - nodes + 1} for {nodes} nodes, because the highest port is "
+            f"{_PORT_MAX}."
+        )
     processes: dict[str, Process] = {}
     commands: dict[str, list[str]] = {}
     signals = 0
@@ -86,7 +89,7 @@ async def run_local_cluster(
         if signals == 1 and status in (128 + signal.SIGINT, 128 + signal.SIGTERM):
             return 0  # Python was still starting, so the node had nothing to hand over
         if not signals:
-            say(f"{name} has ended with status {status}; start it again with: {program.hint(*command)}")
+            say(f"{name} exited with status {status}; start it again with: {program.hint(*command)}")
         return status
 
     loop = asyncio.get_running_loop()

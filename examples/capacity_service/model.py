@@ -86,7 +86,7 @@ class PoolModel(Model[PoolSeen]):
     def describe(self, state: PoolSeen) -> str:
         if not state.version:
             return "no pool yet"
-        nameless = f" and {len(state.nameless)} that nobody was told of" if state.nameless else ""
+        nameless = f" and {len(state.nameless)} that no client was told about" if state.nameless else ""
         return (
             f"version {state.version}, capacity {state.capacity}, reserved {state.reserved}, remaining "
             f"{state.remaining}, {len(state.granted)} reservations{nameless}"
@@ -123,7 +123,7 @@ class PoolModel(Model[PoolSeen]):
             case "describe":
                 return [_describe(state, pool_id)]
             case other:
-                raise ValueError(f"a pool has no operation {other!r}")
+                raise ValueError(f"A pool has no operation {other!r}.")
 
     def _may_be_forgotten(self, known: Granted, operation: Operation) -> bool:
         now_us = operation.invoked_us if operation.completed_us is None else operation.completed_us

@@ -78,7 +78,9 @@ class Node:
             )
         except (OSError, OverflowError) as error:
             await self._runner.cleanup()
-            raise CannotStart(f"{settings.http} cannot be listened on: {_reason(error)}") from error
+            raise CannotStart(
+                f"Cannot listen on {settings.http} for HTTP: {_reason(error)}. Choose another address with --http."
+            ) from error
         self.http_address = str(Address(*self._listening.sockets[0].getsockname()[:2]))
         # Others are told when the system starts; which port it is was not known when the system was made.
         self._labels["http"] = self.http_address
@@ -153,7 +155,7 @@ def _tokens(file: Path | None) -> BearerTokens | None:
     try:
         return BearerTokens.parse(read_text(file))
     except (OSError, ValueError) as error:
-        raise CannotStart(f"the tokens file {file} is of no use: {_reason(error)}") from error
+        raise CannotStart(f"Cannot use the tokens file {file}: {_reason(error)}") from error
 
 
 def _reason(error: Exception) -> str:

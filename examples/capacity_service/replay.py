@@ -83,35 +83,46 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
     multiple=True,
     callback=_parse_urls,
     default=("http://127.0.0.1:8080",),
-    help="A node, or several with commas between them; may be repeated.",
+    help="A node's URL, or several separated by commas. May be repeated.",
 )
 @click.option(
-    "--speed", callback=_parse_speed, default="max", help="Factor of real time (86400: a day each second), or 'max'."
+    "--speed",
+    callback=_parse_speed,
+    default="max",
+    help="The speed as a multiple of real time (86400 is one day per second), or 'max'.",
 )
-@click.option("--limit", type=click.IntRange(1), help="Only this many bookings, the first ones in time.")
+@click.option("--limit", type=click.IntRange(1), help="Replay only the earliest bookings, up to this number.")
 @click.option(
     "--capacity",
     callback=_parse_capacity,
     default="0.8",
-    help="Of each pool: a fraction of its peak demand (0.8), or units (20).",
+    help="Each pool's capacity: a fraction of its peak demand (0.8), or a number of units (20).",
 )
 @click.option(
     "--pools",
     type=click.Choice([by.value for by in PoolsBy]),
     default="arrival",
-    help="What a pool is: the arrivals at a hotel on one day, or one night there.",
+    help="What a pool stands for: a hotel's arrivals on one day, or one night at a hotel.",
 )
-@click.option("--concurrency", type=click.IntRange(1, 10_000), default=64, help="Commands in flight.")
-@click.option("--patience", type=Seconds(1, 86_400), default=60.0, help="Seconds to keep trying one command.")
-@click.option("--prefix", default="", help="Put before each pool's id: another prefix, other pools.")
+@click.option("--concurrency", type=click.IntRange(1, 10_000), default=64, help="The number of commands in flight.")
+@click.option(
+    "--timeout-s",
+    "--patience",
+    "patience",
+    type=Seconds(1, 86_400),
+    default=60.0,
+    help="Seconds to keep retrying one command.",
+)
+@click.option("--prefix", default="", help="A prefix for the pool ids. Use a new prefix to get fresh pools.")
 @click.option(
     "--reads",
     type=click.IntRange(0, 1_000),
     default=0,
-    help="Questions for availability after each command, at all nodes in turn; each answer is checked.",
+    help="The number of availability queries after each command. They go to all nodes in turn, and each answer is "
+    "checked.",
 )
 @click.option(
-    "--report", type=click.Path(dir_okay=False, path_type=Path), help="Write each command there as a JSON line."
+    "--report", type=click.Path(dir_okay=False, path_type=Path), help="Write each command to this file as a JSON line."
 )
 def replay(
     urls: tuple[str, ...],
@@ -125,10 +136,10 @@ def replay(
     reads: int,
     report: Path | None,
 ) -> None:
-    """Replays real hotel bookings and compares the result.
+    """Replay real hotel bookings and check the results.
 
-    Ends with 1 if any answer or any pool differs from a single-threaded recomputation, or if the service gave no
-    answer for too long.
+    Exits with status 1 if any answer or pool differs from a single-threaded recomputation, or if the service does not
+    answer within --timeout-s.
     """
     console = Console()
     with gzip.open(BOOKINGS_FILE, "rt") as lines:
@@ -138,7 +149,7 @@ def replay(
         try:
             opened = stack.enter_context(report.open("wb")) if report is not None else None
         except OSError as error:
-            raise click.ClickException(f"the report {report} cannot be written: {error.strerror}") from error
+            raise click.ClickException(f"The report {report} cannot be written: {error.strerror}") from error
         try:
             driver, client, asked, took_s = _run(
                 _replay(console, urls, stream, expected, concurrency, speed, patience, prefix, reads, opened)
@@ -189,7 +200,7 @@ async def _replay(
         for url in urls:
             console.print(f"comparing what {url} shows as available")
             if not await driver.compare_availability(url):
-                console.print(f"{url} cannot be reached any more: it was not asked", style="yellow")
+                console.print(f"{url} is no longer reachable, so it was not checked", style="yellow")
         return driver, client, reads, took_s
 
 
@@ -252,7 +263,7 @@ def _summarize_reads(console: Console, reads: Reads, took_s: float) -> None:
         table.add_column("max" if percentile == PERCENTILES[-1] else f"p{percentile:g}", justify="right")
     for name, values in (
         ("latency in ms", [1e3 * each for each in reads.latencies_s]),
-        ("said to be this old, in ms", reads.oldest_ms),
+        ("reported staleness in ms", reads.oldest_ms),
     ):
         if values:
             ordered = sorted(map(float, values))
@@ -267,13 +278,14 @@ def _conclude(console: Console, figures: Figures, pools: int) -> None:
     for difference in figures.differences:
         console.print(difference, style="red", markup=False, highlight=False)
     if figures.differing:
-        console.print(f"{figures.differing:,} differences to the recomputation", style="bold red")
+        console.print(f"{figures.differing:,} differences from the recomputed results", style="bold red")
         console.print(
-            "(Were these pools used before, with another capacity or limit? Then take another --prefix.)", style="red"
+            "(If these pools were used before with another capacity or limit, choose another --prefix.)", style="red"
         )
     else:
         console.print(
-            f"every answer and all {pools:,} pools are as recomputed, at every node: 0 differences", style="bold green"
+            f"Every answer and all {pools:,} pools match the recomputed results on every node: 0 differences",
+            style="bold green",
         )
 
 

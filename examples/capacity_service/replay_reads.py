@@ -113,8 +113,8 @@ class Reads:
             if here < version and answered_s <= began_s - age_ms / 1000:
                 late_ms = (began_s - answered_s) * 1000
                 self._differs(
-                    f"{url} shows {pool_id} at {here}, {late_ms:.0f} ms after {version} was answered, and says that it "
-                    f"is {age_ms} ms old at most"
+                    f"{url} shows {pool_id} at {here}, {late_ms:.0f} ms after {version} was acknowledged, but reports "
+                    f"a staleness of at most {age_ms} ms"
                 )
             if here < before[pool_id]:
                 self._differs(f"{url} shows {pool_id} at {here} after {before[pool_id]}")

@@ -45,7 +45,7 @@ _WORDS: Final = {ID_PATTERN: ID_WORDS, RESERVATION_PATTERN: RESERVATION_WORDS, T
 
 
 class PoolRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Creates a pool, or changes the given members of one; null removes an attribute."""
+    """Creates a pool, or changes the given fields of an existing one. A null value removes an attribute."""
 
     pool_id: Id
     capacity: Capacity | UnsetType = UNSET
@@ -78,7 +78,7 @@ class ReserveRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReleaseRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """Releases units of a reservation; all that is left of it, where no quantity is given."""
+    """Releases units of a reservation. Without a quantity, it releases all that remain."""
 
     reservation_id: ReservationId
     quantity: Quantity | UnsetType = UNSET
@@ -129,7 +129,7 @@ class Body(Generic[T]):
                 return self._decode(body.decode("utf-16"))
             return self._decode(body.removeprefix(BOM_UTF8))
         except UnicodeDecodeError:
-            raise Problem(400, "invalid-request", "the body is not UTF-8") from None
+            raise Problem(400, "invalid-request", "The body is not UTF-8.") from None
         except (msgspec.MsgspecError, RecursionError) as error:
             raise _invalid("body", error) from None
 
@@ -145,7 +145,9 @@ def parse_query(query: Mapping[str, str]) -> AvailabilityRequest:
         if "labels" in asked:
             asked["labels"] = msgspec.json.decode(asked["labels"])
     except (msgspec.MsgspecError, UnicodeEncodeError, RecursionError):
-        raise Problem(400, "invalid-request", 'labels is a JSON object of texts, as in {"kind":"large"}') from None
+        raise Problem(
+            400, "invalid-request", 'labels must be a JSON object of strings, such as {"kind":"large"}.'
+        ) from None
     try:
         return msgspec.convert(asked, AvailabilityRequest, strict=False)
     except msgspec.MsgspecError as error:
@@ -156,7 +158,7 @@ def _invalid(what: str, error: Exception) -> Problem:
     why = str(error)
     for pattern, words in _WORDS.items():
         why = why.replace(f"`str` matching regex {pattern!r}", words)
-    return Problem(400, "invalid-request", f"the {what} is not as it must be: {why}")
+    return Problem(400, "invalid-request", f"The {what} is invalid: {why}")
 
 
 def _time(name: str, text: str | UnsetType | None) -> datetime | UnsetType | None:

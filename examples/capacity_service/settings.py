@@ -82,10 +82,18 @@ def parse_address(context: click.Context, param: click.Parameter, value: object)
         raise click.BadParameter(str(error), context, param) from None
 
 
-def option(name: str, *, show_default: bool | str = True, **attributes: Any) -> Callable[[F], F]:
+def option(name: str, *others: str, show_default: bool | str = True, **attributes: Any) -> Callable[[F], F]:
     """An option that is an environment variable and a key of the TOML file as well."""
-    variable = "ACTORKIT_" + name.lstrip("-").upper().replace("-", "_")
-    return click.option(name, envvar=variable, show_envvar=True, show_default=show_default, **attributes)
+    flags = [each for each in (name, *others) if each.startswith("-")]
+    variables = ["ACTORKIT_" + flag.lstrip("-").upper().replace("-", "_") for flag in flags]
+    return click.option(
+        name,
+        *others,
+        envvar=variables if others else variables[0],
+        show_envvar=True,
+        show_default=show_default,
+        **attributes,
+    )
 
 
 def read_config(context: click.Context, param: click.Parameter, value: Path | None) -> Path | None:
@@ -104,14 +112,17 @@ def read_config(context: click.Context, param: click.Parameter, value: Path | No
 
 def _defaults(context: click.Context, param: click.Parameter, file: Path, keys: Mapping[str, Any]) -> dict[str, Any]:
     options = {option.name: option for option in context.command.params if option.name not in (None, param.name)}
+    names = {flag.lstrip("-").replace("-", "_"): name for name, option in options.items() for flag in option.opts}
     defaults: dict[str, Any] = {}
     for key, value in keys.items():
-        name = key.replace("-", "_")
-        if name not in options:
-            known = ", ".join(sorted(str(name).replace("_", "-") for name in options))
-            raise click.BadParameter(f"{file} has the key {key!r}, but the keys are {known}", context, param)
+        name = names.get(key.replace("-", "_"))
+        if name is None:
+            known = ", ".join(sorted(spelling.replace("_", "-") for spelling in names))
+            raise click.BadParameter(f"{file} has the unknown key {key!r}. The keys are {known}.", context, param)
         if isinstance(value, bool | dict) or (isinstance(value, list) and options[name].type is not click.UNPROCESSED):
-            raise click.BadParameter(f"{file} has a value for {key!r} that it cannot have", context, param)
+            raise click.BadParameter(
+                f"{file} has a value of the wrong type for {key!r}. Use a string or a number.", context, param
+            )
         # As text, the way it comes from elsewhere: click would make a whole number of 1.5.
         defaults[name] = value if isinstance(value, list) else str(value)
     return defaults

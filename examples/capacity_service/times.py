@@ -29,7 +29,7 @@ def parse_time(text: str) -> datetime:
     try:
         return datetime.fromisoformat(text).astimezone(UTC)
     except ValueError:
-        raise ValueError("expected the time of a day that exists") from None
+        raise ValueError("expected a date and time that exist") from None
     except OverflowError:
         raise ValueError("expected a time that is within the years 1 to 9999 in UTC") from None
 

@@ -45,20 +45,20 @@ def encode_token(pool_id: str, version: int) -> str:
 def decode_token(text: str) -> Token:
     """Raises ``TokenError``."""
     if _is_token(text) is None:
-        raise TokenError("a token has at most 1,024 characters, and is in Base64")
+        raise TokenError("a token must be Base64 of at most 1,024 characters")
     try:
         raw = a2b_base64(text, strict_mode=True)
     except Error:
         raise TokenError("the token is damaged: it is not in Base64") from None
     checksum, covered = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
     if crc32(covered).to_bytes(_CHECKSUM_BYTES, "big") != checksum:
-        raise TokenError("the token is damaged: its checksum does not fit")
+        raise TokenError("the token is damaged: its checksum is wrong")
     found = _covered(covered)
     if found is None:
-        raise TokenError("the token is of a format that is not known here")
+        raise TokenError("the token has an unknown format")
     token = Token(found[2].decode("ascii"), int(found[1]))
     if text != encode_token(token.pool_id, token.version):
-        raise TokenError("the token is damaged: it is not in the form in which tokens are made")
+        raise TokenError("the token is damaged: it is not in canonical form")
     return token
 
 
@@ -74,7 +74,9 @@ class BearerTokens:
         tokens = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
         wrong = next((number for number, token in enumerate(tokens, 1) if _is_bearer(token) is None), None)
         if not tokens or wrong is not None:
-            raise ValueError(f"token {wrong} is none: letters, digits and ._~+/- are" if tokens else "it has no token")
+            raise ValueError(
+                f"token {wrong} is invalid: use only letters, digits and ._~+/-" if tokens else "it contains no token"
+            )
         return cls(tokens)
 
     def __or__(self, other: BearerTokens) -> BearerTokens:

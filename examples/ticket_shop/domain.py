@@ -199,7 +199,7 @@ class Order(PersistentActor[OrderState, Placed], name="order"):
             self.emit(Placed(basket))
             self.send(self.get(purchase, self.entity_id).start(basket, card))
         elif self.state.basket != basket:
-            raise Rejected("there is another order of this id")
+            raise Rejected("another order already has this id")
 
     @published
     def basket(self) -> Basket | None:

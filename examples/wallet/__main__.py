@@ -10,8 +10,12 @@ from examples.wallet.http import application
 
 if __name__ == "__main__":
     parser = ArgumentParser(prog="python -m examples.wallet", description="A digital wallet over HTTP.")
-    parser.add_argument("--journal", default="sqlite:///wallet.db", help="whoever has the same is the same service")
-    parser.add_argument("--port", type=int, default=8080)
+    parser.add_argument(
+        "--journal",
+        default="sqlite:///wallet.db",
+        help="The journal's URL. Processes with the same journal form one service.",
+    )
+    parser.add_argument("--port", type=int, default=8080, help="The HTTP port.")
     arguments = parser.parse_args()
     node = application(ActorSystem(arguments.journal, entities=[Wallet]))
     web.run_app(node, host="127.0.0.1", port=arguments.port, shutdown_timeout=5.0)

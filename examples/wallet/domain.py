@@ -139,9 +139,9 @@ class Wallet(PersistentActor[Account, Deposited | Held | Released | Moved], name
 
     def _check(self, cents: int) -> None:
         if -cents > self.state.free:
-            raise NotEnoughMoney(f"{self.entity_id} has not enough money")
+            raise NotEnoughMoney(f"{self.entity_id} does not have enough money")
         if cents > self.state.room:
-            raise WalletFull(f"{self.entity_id} may not have so much money")
+            raise WalletFull(f"{self.entity_id} would exceed the maximum balance")
 
 
 # ---------------------------------------------------------------------------------------------------------- a transfer

@@ -174,7 +174,9 @@ def answer(value: Any, *, status: int = 200) -> web.Response:
 async def refuse_other_sites(request: web.Request, handler: Handler) -> web.StreamResponse:
     """The example asks nobody who they are, and listens on loopback: no page in a browser here is to move money."""
     if is_foreign_page(request.host, request.headers.get("Origin")):
-        return answer({"error": "forbidden", "detail": "pages of other sites are not answered"}, status=403)
+        return answer(
+            {"error": "forbidden", "detail": "requests from web pages of other sites are not accepted"}, status=403
+        )
     return await handler(request)
 
 

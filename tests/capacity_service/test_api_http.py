@@ -240,7 +240,7 @@ async def test_a_node_that_is_starting_is_live_and_serves_nothing_yet(
 ) -> None:
     monkeypatch.setattr(service.node, "stage", Stage.STARTING)
     assert (await service.get("/health/live")).status == 200
-    assert (await service.get("/health/ready")).body["detail"] == "the node is starting"
+    assert (await service.get("/health/ready")).body["detail"] == "The node is starting. Retry later."
     for call, body in (("reserve", {"pool_id": "p"}), ("availability", {})):
         reply = await service.post(call, body)
         assert (reply.status, reply.problem) == (503, "unavailable")

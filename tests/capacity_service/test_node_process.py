@@ -459,7 +459,7 @@ async def test_a_cluster_ends_with_the_status_of_a_node_that_was_killed(tmp_path
         [node] = psutil.Process(process.pid).children()
         node.kill()
         _, err = await process.communicate()
-    assert "n1 has ended with status 137; start it again with: " in err.decode()
+    assert "n1 exited with status 137; start it again with: " in err.decode()
     assert process.returncode == 128 + signal.SIGKILL
 
 

@@ -148,7 +148,7 @@ def check(type: type[msgspec.Struct], text: str) -> Any:
     return Body(type).decode(text.encode())
 
 
-DAY_WORDS = "the time of a day that exists"
+DAY_WORDS = "a date and time that exist"
 LABELS_32 = ",".join(f'"l{n}":"x"' for n in range(32))
 
 
@@ -268,7 +268,7 @@ def test_what_is_expected_of_ids_and_times_is_said_in_words(
 ) -> None:
     with pytest.raises(Problem) as raised:
         check(type, text)
-    expected = f"the body is not as it must be: Expected {words}"
+    expected = f"The body is invalid: Expected {words}"
     assert raised.value.detail.startswith(expected)
     assert place in raised.value.detail.removeprefix(expected)
 
@@ -283,7 +283,7 @@ def test_what_is_expected_of_ids_and_times_is_said_in_words(
 def test_a_time_of_a_day_that_does_not_exist_is_named(type: type[msgspec.Struct], text: str, member: str) -> None:
     with pytest.raises(Problem) as raised:
         check(type, text)
-    assert raised.value.detail == f"the body is not as it must be: {member}: expected {DAY_WORDS}"
+    assert raised.value.detail == f"The body is invalid: {member}: expected {DAY_WORDS}"
 
 
 def test_bytes_that_are_no_utf8_are_invalid() -> None:

@@ -81,12 +81,12 @@ UNKNOWN += '"completed_us":2,"outcome":"replied"}'
 @pytest.mark.parametrize(
     ("lines", "options", "why"),
     [
-        (UNKNOWN, ["--type", "Pool"], "no entity of the type 'Pool'; it has pool"),
+        (UNKNOWN, ["--type", "Pool"], "'Pool'. Its types are pool"),
         (UNKNOWN, [], r"operation 7 (grow\x1b of pool/p): ValueError: a pool has no operation"),
         (UNKNOWN.replace("grow\\u001b", "reserve"), [], "operation 7 (reserve of pool/p)"),
         (UNKNOWN, ["--model", "tests.checkers.models"], "as in package.module:Model"),
-        (UNKNOWN, ["--model", "builtins:object"], "the model failed"),
-        ("", [], "the history has no operations"),
+        (UNKNOWN, ["--model", "builtins:object"], "model failed"),
+        ("", [], "no operations"),
         (UNKNOWN.replace('"c"', '"Zoë"'), [], "line 2 of the history: it is not UTF-8"),
         (UNKNOWN.replace("}", ',"value":' + "[" * 100_000), [], "line 2 of the history"),
     ],

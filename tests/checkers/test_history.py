@@ -67,7 +67,7 @@ def test_an_operation_ends_once() -> None:
     recorder = Recorder()
     number = recorder.invoke("a", "pool/p", "reserve", at_us=1)
     recorder.replied(number, None, at_us=2)
-    with pytest.raises(ValueError, match="operation 1 has ended already"):
+    with pytest.raises(ValueError, match="1 has already completed"):
         recorder.replied(number, None, at_us=3)
 
 
@@ -89,12 +89,12 @@ def line(**changed: Any) -> str:
 @pytest.mark.parametrize(
     ("lines", "number", "why"),
     [
-        ([], 1, "a header, at least"),
-        (["{"], 1, "no header"),
+        ([], 1, "header"),
+        (["{"], 1, "valid header"),
         (['{"format":2}'], 1, "format 2"),
-        ([HEADER, "nonsense"], 2, "no operation"),
-        ([HEADER, '{"number":1}'], 2, "it is no operation: "),
-        ([HEADER, "", line(), line()], 4, "there before"),
+        ([HEADER, "nonsense"], 2, "valid operation"),
+        ([HEADER, '{"number":1}'], 2, "not a valid operation: "),
+        ([HEADER, "", line(), line()], 4, "appears twice"),
         ([HEADER, line(outcome="replied")], 2, "completed_us is missing"),
         ([HEADER, line(completed_us=4)], 2, "before it was invoked"),
         ([HEADER, line(outcome="rejected", completed_us=9, value="no")], 2, "code"),

@@ -153,21 +153,21 @@ def with_more(*records: Recorded) -> Callable[[Contents], Contents]:
 
 WRONG: list[tuple[Callable[[Contents], Contents], str]] = [
     (changed(1, position=1), "comes after position 1"),
-    (changed(3, position=9), "what was between is lost"),
+    (changed(3, position=9), "between them are lost"),
     (changed(0, epoch=2), "under epoch 1, after epoch 2"),
-    (epoch_is_behind, "its epoch is 1, and epoch 2 has written"),
+    (epoch_is_behind, "its epoch is 1, but it has records of epoch 2"),
     (head_is_elsewhere, "its head is at position 9"),
-    (changed(0, shard=HOME + 1), "says that it is of shard"),
-    (changed(1, sequence=1), "there twice, or out of order"),
-    (changed(2, sequence=4), "comes after event 2: what was between is lost"),
+    (changed(0, shard=HOME + 1), "claims to belong to shard"),
+    (changed(1, sequence=1), "duplicated or out of order"),
+    (changed(2, sequence=4), "after event 2, so the events between them are lost"),
     (changed(1, time_us=0), "1 µs older"),
-    (changed(3, outcome=None), "neither an event nor an outcome"),
-    (changed(3, type="Added"), "neither an event nor an outcome"),
+    (changed(3, outcome=None), "no event, no outcome"),
+    (changed(3, type="Added"), "no event, no outcome"),
     (changed(2, metadata=metadata("c1")), "command c1 has a second effect"),
     (with_more(record(5, 4, "c2")), "command c2 has a second effect"),
     (with_more(record(5, 4, key="k")), "key 'k' has a second effect at position 5, after 4"),
-    (stream_lacks_an_event, "reading it gives 2 events"),
-    (stream_is_no_log, "reading the logs gives none"),
+    (stream_lacks_an_event, "the stream has 2 events"),
+    (stream_is_no_log, "shard logs have none"),
 ]
 
 
@@ -224,21 +224,24 @@ KEYED = contents(
         ([("k", None, "replied", 1), ("no", None, "rejected", "x")], ""),
         ([("k", None, "failed", None), ("no", None, "failed", None)], ""),
         ([("k", None, "not_executed", ""), ("k", None, "replied", 1), ("no", None, "rejected", "x")], ""),
-        ([("k", None, "replied", 2), ("no", None, "rejected", "x")], "was told 2, and position 1 has 1"),
-        ([("k", None, "replied", 1), ("no", None, "replied", 1)], "was told 1, and position 2 has"),
-        ([("k", None, "rejected", "x"), ("no", None, "rejected", "x")], "and position 1 has 1"),
-        ([("k", None, "replied", 1)], "key 'no' has an effect at position 2, and nobody used it"),
-        ([("k", None, "not_executed", ""), ("no", None, "rejected", "x")], "was not executed, and is stored"),
-        ([("other", None, "replied", 1)], "was answered, and nothing of it is stored"),
-        ([("other", None, "rejected", "x")], "was answered, and nothing of it is stored"),
-        ([(None, "c1", "replied", 1)], "nobody used it"),
-        ([(None, "c1", "replied", 5)], "was told 5, and position 1 has 1"),
-        ([(None, "c1", "not_executed", "")], "(add, command c1) was not executed, and is stored at position 1"),
+        ([("k", None, "replied", 2), ("no", None, "rejected", "x")], "reply 2, but position 1 has 1"),
+        ([("k", None, "replied", 1), ("no", None, "replied", 1)], "reply 1, but position 2 has"),
+        ([("k", None, "rejected", "x"), ("no", None, "rejected", "x")], "but position 1 has 1"),
+        ([("k", None, "replied", 1)], "key 'no' has an effect at position 2, but no client"),
+        ([("k", None, "not_executed", ""), ("no", None, "rejected", "x")], "not executed, but is stored"),
+        ([("other", None, "replied", 1)], "nothing of it is stored"),
+        ([("other", None, "rejected", "x")], "nothing of it is stored"),
+        ([(None, "c1", "replied", 1)], "no client used it"),
+        ([(None, "c1", "replied", 5)], "reply 5, but position 1 has 1"),
+        (
+            [(None, "c1", "not_executed", "")],
+            "(add, command c1) was reported as not executed, but is stored at position 1",
+        ),
         (
             [("k", "c1", "not_executed", ""), ("k", "c3", "replied", 1)],
-            "(add, command c1) was not executed, and is stored",
+            "(add, command c1) was reported as not executed, but is stored",
         ),
-        ([(None, "c9", "replied", 5), (None, None, "replied", 5)], "nobody used it"),
+        ([(None, "c9", "replied", 5), (None, None, "replied", 5)], "no client used it"),
     ],
 )
 def test_what_was_acknowledged_is_there(rows: list[tuple[str | None, str | None, str, Any]], what: str) -> None:
@@ -254,9 +257,7 @@ def test_refusals_that_are_not_remembered_need_not_be_there() -> None:
 
 def test_an_outcome_that_cannot_be_read_is_found() -> None:
     broken = contents(record(1, 1, "c1", key="k", outcome=b"\xc1"))
-    assert "no outcome that is readable" in told(
-        check_acknowledged(broken, history_of(("k", None, "replied", 1)).history())
-    )
+    assert "no readable outcome" in told(check_acknowledged(broken, history_of(("k", None, "replied", 1)).history()))
 
 
 def test_others_may_have_used_keys_where_the_history_is_not_complete() -> None:
@@ -314,7 +315,7 @@ async def test_a_store_that_goes_in_circles_is_read_and_found() -> None:
     await journal.open(None)
     found = told(audit_journal(await read_contents(journal)))
     assert "comes after position" in found
-    assert "there twice" in found
+    assert "duplicated" in found
 
 
 # ----------------------------------------------------------------------------------------------------------- snapshots

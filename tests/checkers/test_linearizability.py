@@ -171,7 +171,7 @@ def test_it_gives_up_after_its_steps() -> None:
     found = check_entity("thing/1", history, Register(), steps_max=10)
     assert found.verdict is Verdict.GAVE_UP
     assert not found.ok
-    assert "says nothing" in render([found])
+    assert "no verdict" in render([found])
 
 
 def test_an_empty_history_is_right() -> None:
@@ -234,7 +234,7 @@ def test_two_effects_under_one_key_are_found() -> None:
     attempts = with_key(made(("a", "add", (1,), 0, 5, 1), ("a", "add", (1,), 10, 20, 2)))
     found = check_entity("thing/1", attempts, Counter())
     assert [violation.invariant for violation in found.contradictions] == ["P3"]
-    assert "answered otherwise" in render([found])
+    assert "different reply" in render([found])
 
 
 def test_a_second_effect_that_nobody_was_told_of_is_found() -> None:
@@ -258,7 +258,7 @@ def test_being_told_that_a_key_was_used_otherwise_must_be_true() -> None:
     attempts[1] = msgspec.structs.replace(attempts[1], outcome=Outcome.REJECTED)
     assert check_entity("thing/1", attempts, Counter()).ok
     alone = check_entity("thing/1", attempts[1:], Counter())
-    assert ["it was not" in violation.what for violation in alone.contradictions] == [True]
+    assert ["IdempotencyKeyReused" in violation.what for violation in alone.contradictions] == [True]
 
 
 # -------------------------------------------------------------------------------------------------------------- report

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 
 from actorkit.cli.main import main
 from actorkit.cli.options import Duration
+from examples.capacity_service.command_line import cli as demo
 
 PLACES = ["--journal", "sqlite:///j.db", "--database", "sqlite:///d.db"]
 
@@ -57,6 +58,31 @@ def test_a_journal_argument_can_be_given_as_an_option(name, rest):
     assert expected["url"] == url
     for given in (["--journal", url, *rest], [*rest, "--journal", url], [*rest, f"--journal={url}"]):
         assert parsed(f"journal {name}", given) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "standard", "former", "value"),
+    [
+        ("node", "--listen", "--remoting", "127.0.0.1:7"),
+        ("analytics", "--every-s", "--every", "7"),
+        ("replay", "--timeout-s", "--patience", "7"),
+    ],
+)
+def test_the_demo_has_the_same_option_names(name, standard, former, value):
+    def params(*given):
+        found = demo.commands[name].make_context(name, list(given)).params
+        return {key: found[key] for key in found.keys() & {"remoting", "every", "patience"}}
+
+    assert params(standard, value) == params(former, value) != params()
+
+
+@pytest.mark.parametrize("spelling", ["listen", "remoting"])
+def test_the_demo_reads_both_spellings_from_the_environment_and_from_a_file(spelling, tmp_path, monkeypatch):
+    node, file = demo.commands["node"], tmp_path / "node.toml"
+    file.write_text(f'{spelling} = "127.0.0.1:7"')
+    assert node.make_context("node", ["--config", str(file)]).params["remoting"].port == 7
+    monkeypatch.setenv(f"ACTORKIT_{spelling.upper()}", "127.0.0.1:8")
+    assert node.make_context("node", []).params["remoting"].port == 8
 
 
 def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):

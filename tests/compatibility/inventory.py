@@ -172,8 +172,8 @@ def commands(path, command):
     for each in options:
         for flag in (*each.opts, *each.secondary_opts):
             yield f"cli {path} {flag}", {"kind": "flag" if each.is_flag else "option"}
-            if each.envvar:
-                yield f"cli {path} {flag} ${each.envvar}", {"kind": "variable"}
+            for variable in [each.envvar] if isinstance(each.envvar, str) else each.envvar or ():
+                yield f"cli {path} {flag} ${variable}", {"kind": "variable"}
     for name, below in getattr(command, "commands", {}).items():
         yield from commands(f"{path} {name}", below)
 

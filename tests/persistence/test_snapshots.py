@@ -59,7 +59,7 @@ async def test_a_state_with_a_defaultdict_works_for_ever_without_snapshots(nodes
     assert await journal.inner.load_snapshots("tests.words/a") == []
     before, after = said(lines, "entity.no_snapshot")
     assert before.startswith("Words: counts is defaultdict("), "once for each process, not for each entity"
-    assert after.endswith("and would come back as {'x': 1001, 'a': 1000}")
+    assert after.endswith("read back as {'x': 1001, 'a': 1000}")
 
 
 class Seen(Event, name="tests.seen"):
@@ -277,7 +277,10 @@ async def test_an_object_in_two_places_of_a_state_stays_one(nodes: Nodes) -> Non
 
 def test_what_is_in_two_places_is_named_if_it_can_be_changed() -> None:
     basket, word = Basket(), "x" * 100
-    assert shared(Baskets([basket], basket)) == "all[...] is the same object as newest, and would come back as another"
+    assert (
+        shared(Baskets([basket], basket))
+        == "all[...] is the same object as newest, but would be read back as a separate copy"
+    )
     assert shared(Baskets([basket, basket])) is not None
     assert shared({"a": basket.words, "b": ([basket.words],)}) is not None
     frozen = Counted(word)

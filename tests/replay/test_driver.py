@@ -164,7 +164,7 @@ async def test_the_command_asks_every_node_that_it_is_given() -> None:
         arguments = ["--url", f"{first}, {second}/", "--url", first, "--limit", "100"]
         result = await asyncio.to_thread(CliRunner().invoke, replay, arguments)
     assert result.exit_code == 0, result.output
-    assert "at every node: 0 differences" in result.output.replace("\n", " ")
+    assert "on every node: 0 differences" in result.output.replace("\n", " ")
     assert one.availability_asked.is_set()
     assert other.availability_asked.is_set()
     assert min(one.requests, other.requests) > 20
@@ -175,7 +175,7 @@ async def test_the_command_ends_with_1_on_a_difference() -> None:
         arguments = ["--url", url, "--limit", "200", "--capacity", "1"]
         result = await asyncio.to_thread(CliRunner().invoke, replay, arguments)
     assert result.exit_code == 1
-    assert "differences to the recomputation" in result.output
+    assert "differences from the recomputed" in result.output
 
 
 async def test_patience_ends() -> None:

@@ -87,7 +87,7 @@ def test_a_trial_that_never_ends_is_ended() -> None:
                 time.sleep(0.001)
 
     [finding] = attempt(Endless(), TOY.trial(1), limit_s=0.05).findings
-    assert str(finding) == "[TimeoutError] the run has not ended after 0.05 s of real time"
+    assert str(finding) == "[TimeoutError] The run has not ended after 0.05 s of real time."
     assert signal.getitimer(signal.ITIMER_REAL)[0] == 0
 
 

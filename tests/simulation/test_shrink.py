@@ -42,7 +42,7 @@ def test_it_stops_when_there_were_enough_tries_with_the_best_so_far() -> None:
 
 
 def test_what_is_not_found_again_is_an_error() -> None:
-    with pytest.raises(ValueError, match="seed 31 has no finding of the kind G"):
+    with pytest.raises(ValueError, match=r"seed 31 .* kind G"):
         shrink(TOY.trial(31), "G", run=TOY.run, simpler=TOY.simpler, more=lambda tries: True)
 
 
@@ -52,7 +52,7 @@ def test_a_case_outlives_the_process_as_json() -> None:
     assert Case.decode(case.encode(), Asked) == case
     nonsense = FaultPlan((Fault("nonsense", 1.0, 1.0),), 2.0)
     broken = msgspec.structs.replace(case, trial=msgspec.structs.replace(case.trial, plan=nonsense))
-    with pytest.raises(msgspec.ValidationError, match="no faults of the kind nonsense"):
+    with pytest.raises(msgspec.ValidationError, match="kind nonsense"):
         Case.decode(broken.encode(), Asked)
 
 

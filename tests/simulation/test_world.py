@@ -105,7 +105,7 @@ def test_a_plan_outlives_the_process_as_json() -> None:
     plan = swarm(5, ["node-1", "node-2"])
     assert plan.faults
     assert FaultPlan.decode(plan.encode()) == plan
-    with pytest.raises(msgspec.ValidationError, match="no faults of the kind nonsense"):
+    with pytest.raises(msgspec.ValidationError, match="kind nonsense"):
         FaultPlan.decode(b'{"faults": [{"kind": "nonsense", "start_s": 0, "duration_s": 1}], "heal_at_s": 2}')
 
 

@@ -101,7 +101,7 @@ def test_reminders_are_noted_and_come_due_when_the_test_says() -> None:
     outcome.reminds("give back", call=lambda hall: hall.add(seats=["a", "b"]), at=NEW_YEAR + MINUTE)
     due = outcome.and_when_due("give back").emits(Added(["a", "b"])).replies(3)
     due.and_when(lambda hall: hall.token()).replies(lambda reply: reply[2] == START_US + 60_000_000)
-    with pytest.raises(AssertionError, match=r"tests\.hall/id has no reminder 'give back'; it has: none"):
+    with pytest.raises(AssertionError, match=r"tests\.hall/id has no reminder 'give back'.*: none"):
         due.and_when_due("give back")
 
 
@@ -135,7 +135,7 @@ def test_a_reminder_whose_command_fails_stays_and_one_for_others_is_sent_to_them
 
 def test_messages_of_reminders() -> None:
     outcome = HALL.when(lambda hall: hall.take())
-    there = r"it has set:\n +'give back' at 2026-01-01 00:01:00\+00:00: add\(\['a'\]\)\n +'other': taken back\n"
+    there = r".*:\n +'give back' at 2026-01-01 00:01:00\+00:00: add\(\['a'\]\)\n +'other': cancelled\n"
     for wrong, expected in (
         (lambda: outcome.reminds("give back", after=2 * MINUTE), "'give back' at 2026-01-01 00:02:00.00:00"),
         (lambda: outcome.reminds("give back", lambda hall: hall.fail()), r"'give back': fail\(\)"),
@@ -143,9 +143,9 @@ def test_messages_of_reminders() -> None:
     ):
         with pytest.raises(AssertionError, match=rf"expected the reminder:\n +{expected}\n +{there}"):
             wrong()
-    with pytest.raises(AssertionError, match=f"expected it to take the reminder 'give back' back, and {there}"):
+    with pytest.raises(AssertionError, match=f"'give back' to be cancelled{there}"):
         outcome.forgets("give back")
-    with pytest.raises(AssertionError, match=r"it has set:\n +none"):
+    with pytest.raises(AssertionError, match=r":\n +none"):
         HALL.when(lambda hall: hall.seats()).forgets("other")
 
 
@@ -168,7 +168,7 @@ def test_what_is_said_of_other_messages() -> None:
             outcome.sends(wrong)
     with pytest.raises(AssertionError, match=r"expected messages:\n +nothing\n +sent:\n +1\. take"):
         outcome.sends_nothing()
-    with pytest.raises(TypeError, match=r"expected one call .* as in to\(Wallet, \"bob\"\)\.deposit\(5\), and got"):
+    with pytest.raises(TypeError, match=r"one call .* as in to\(Wallet, .bob.\)\.deposit\(5\)"):
         outcome.sends(to(Hall, "h").take)  # type: ignore[arg-type]
 
 
@@ -179,7 +179,7 @@ def test_a_call_that_is_made_and_not_used_is_a_failure() -> None:
 def test_a_handler_makes_what_it_sends() -> None:
     Ticket.borrowed = to(Hall, "h").take()
     outcome = given(Ticket).when(lambda ticket: ticket.send_what_it_has_not_made())
-    with pytest.raises(AssertionError, match=r"sends take to tests\.hall/h, a call that its handler has not made"):
+    with pytest.raises(AssertionError, match=r"sends take to tests\.hall/h.*self\.get"):
         outcome.sends_nothing()
 
 
@@ -189,14 +189,14 @@ def test_a_handler_makes_what_it_sends() -> None:
 def test_a_state_that_is_changed_without_an_event_is_found() -> None:
     with pytest.raises(AssertionError) as broken:
         given(Wrong).when(lambda wrong: wrong.assign())
-    assert "the state in memory is not the one that the events give" in failing(broken)
+    assert "the state in memory differs" in failing(broken)
     assert "count\n        the events give  0\n        in memory is     7" in failing(broken)
     for call in (
         lambda wrong: wrong.assign_and_emit(),
         lambda wrong: wrong.assigning_query(),
         lambda wrong: wrong.assign_and_refuse(),
     ):
-        with pytest.raises(AssertionError, match="not the one that the events give"):
+        with pytest.raises(AssertionError, match="the state in memory differs"):
             given(Wrong).when(call)
     given(Wrong).when(lambda wrong: wrong.assign_and_refuse_after_emitting()).rejects("memory is thrown away")
 
@@ -205,7 +205,7 @@ def test_an_apply_method_that_looks_elsewhere_is_found_and_the_event_named() -> 
     with pytest.raises(AssertionError) as broken:
         given(Wrong).when(lambda wrong: wrong.keep_many()).and_when(lambda wrong: wrong.count())
     assert "applying event 4 ('tests.counted') twice to the same state gave two different states" in failing(broken)
-    assert "WrongState that applies it depends on something other than state and event" in failing(broken)
+    assert "WrongState is not deterministic" in failing(broken)
 
 
 def test_sets_in_another_order_are_the_same_state() -> None:
@@ -234,7 +234,7 @@ class Tally(PersistentActor[Tallies, Counted], name="tests.tally"):
 
 
 def test_a_state_of_which_no_snapshot_is_kept_is_a_warning_that_names_the_field() -> None:
-    with pytest.warns(UserWarning, match=r"of such a Tallies: counts is defaultdict.*a dict rather than") as warned:
+    with pytest.warns(UserWarning, match=r"Tallies: counts is defaultdict.*not a defaultdict") as warned:
         tally = given(Tally).when(lambda tally: tally.count(2**62)).emits(Counted)
     assert warned[0].filename == __file__
     with pytest.warns(UserWarning, match="counts"), pytest.raises(AssertionError, match="total cannot be encoded"):
@@ -242,7 +242,7 @@ def test_a_state_of_which_no_snapshot_is_kept_is_a_warning_that_names_the_field(
 
 
 def test_what_production_would_refuse_is_refused() -> None:
-    given(Wrong).when(lambda wrong: wrong.wrong_reply()).fails(TypeError, "its reply")
+    given(Wrong).when(lambda wrong: wrong.wrong_reply()).fails(TypeError, "the reply")
     given(Wrong).when(lambda wrong: wrong.emitting()).fails(RuntimeError, "is not a command")
     given(Wrong).when(lambda wrong: wrong.undeclared()).fails(DeclarationError, "which it does not declare")
     given(Pool, PoolCreated(3)).when(lambda pool: pool.reserve(1, "a" * 3)).emits(Reserved)
@@ -269,7 +269,7 @@ def test_arguments_that_do_not_fit_are_refused_before_anything_runs() -> None:
 
 @pytest.mark.parametrize("call", [lambda hall: hall, lambda hall: None, lambda hall: hall.take])
 def test_a_lambda_that_makes_no_call_is_refused(call: Any) -> None:
-    with pytest.raises(TypeError, match=r"expected one call of a command or query, as in lambda hall: hall\.add"):
+    with pytest.raises(TypeError, match=r"one call of a command or query, as in lambda hall: hall\.add"):
         given(Hall).when(call)
 
 
@@ -278,7 +278,7 @@ def test_a_coroutine_of_ones_own_is_refused() -> None:
         await hall.take()
         await hall.take()
 
-    with pytest.raises(TypeError, match="expected one call"):
+    with pytest.raises(TypeError, match="one call of a command"):
         given(Hall).when(both)
 
 
@@ -287,7 +287,7 @@ def test_a_history_that_cannot_be_is_refused() -> None:
         given(Hall, Removed("a"))
     with pytest.raises(DeclarationError, match="PoolCreated is not among the declared events"):
         given(Hall, PoolCreated(3))
-    with pytest.raises(DeclarationError, match="is no event"):
+    with pytest.raises(DeclarationError, match="not an event"):
         given(Hall, Added)  # type: ignore[arg-type]
 
 
@@ -319,9 +319,7 @@ def test_messages_of_events_that_are_missing_or_too_many() -> None:
         POOL.when(lambda pool: pool.reserve(3, "a")).emits(Released)
     with pytest.raises(AssertionError, match=r"expected:\n +nothing\n +emitted:\n +1\. Reserved"):
         POOL.when(lambda pool: pool.reserve(3, "a")).emits_nothing()
-    with pytest.raises(
-        AssertionError, match=r"it never emits Added, only PoolChanged, PoolCreated, Released, Reserved"
-    ):
+    with pytest.raises(AssertionError, match="never emits Added, only PoolChanged, PoolCreated, Released, Reserved"):
         POOL.when(lambda pool: pool.reserve(3, "a")).emits(Added)  # type: ignore[arg-type]
 
 
@@ -329,12 +327,12 @@ def test_messages_of_replies_refusals_and_states() -> None:
     reserved = POOL.when(lambda pool: pool.reserve(3, "a"))
     refused = POOL.when(lambda pool: pool.reserve(30, "a"))
     with pytest.raises(
-        AssertionError, match=r"(?s)it was refused:.*InsufficientCapacity \(code 'insufficient-capacity'\)"
+        AssertionError, match=r"(?s)was rejected:.*InsufficientCapacity \(code 'insufficient-capacity'\)"
     ):
         refused.emits(Reserved)
-    with pytest.raises(AssertionError, match=r"expected a refusal, and it was not refused:\s+emitted:\s+1\. Reserved"):
+    with pytest.raises(AssertionError, match=r"expected a rejection.*succeeded:\s+emitted:\s+1\. Reserved"):
         reserved.rejects(InsufficientCapacity)
-    with pytest.raises(AssertionError, match=r"expected a refusal with 'sold out', and it was refused otherwise"):
+    with pytest.raises(AssertionError, match="rejection with 'sold out', but got another"):
         refused.rejects("sold out")
     with pytest.raises(AssertionError, match=r"\['remaining'\]\s+expected  9\s+actual    10"):
         refused.rejects(InsufficientCapacity, remaining=9)
@@ -352,11 +350,9 @@ def test_messages_of_replies_refusals_and_states() -> None:
 
 def test_messages_of_failures() -> None:
     failed = HALL.when(lambda hall: hall.fail())
-    with pytest.raises(
-        AssertionError, match=r"it failed: LookupError\('lost the key'\); its caller would get HandlerFailed"
-    ):
+    with pytest.raises(AssertionError, match=r"LookupError\('lost the key'\).*HandlerFailed"):
         failed.emits_nothing()
-    with pytest.raises(AssertionError, match="expected a refusal, and it failed"):
+    with pytest.raises(AssertionError, match="expected a rejection, but the handler raised"):
         failed.rejects(SoldOut)
     with pytest.raises(AssertionError, match="expected ValueError, and it failed with LookupError") as broken:
         failed.fails(ValueError)
@@ -366,10 +362,10 @@ def test_messages_of_failures() -> None:
 
 
 def test_a_refusal_or_failure_that_nobody_expected_does_not_pass_unnoticed() -> None:
-    with pytest.raises(AssertionError, match="it was refused") as broken:
+    with pytest.raises(AssertionError, match="was rejected") as broken:
         given(Hall).when(lambda hall: hall.take()).and_when(lambda hall: hall.seats())
     assert isinstance(broken.value.__cause__, Rejected)
-    with pytest.raises(AssertionError, match="it failed"):
+    with pytest.raises(AssertionError, match="handler raised"):
         HALL.when(lambda hall: hall.fail()).and_when_due("x")
 
 

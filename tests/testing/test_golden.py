@@ -134,8 +134,8 @@ def test_without_a_file_it_says_how_to_make_one(tmp_path: Path) -> None:
     actor, history = program()
     with pytest.raises(AssertionError) as broken:
         golden_events(actor, tmp_path / "new.json", history)
-    assert "it has no 'tests.golden.closed' version 1, 'tests.golden.paid' version 1" in str(broken.value)
-    assert "run pytest with --golden-update" in str(broken.value)
+    assert "has no 'tests.golden.closed' version 1, 'tests.golden.paid' version 1" in str(broken.value)
+    assert "--golden-update" in str(broken.value)
     assert not (tmp_path / "new.json").exists()
 
 
@@ -150,10 +150,9 @@ def test_a_renamed_member_with_a_default_is_found_although_it_decodes(path: Path
     for update in (False, True):
         message = complaint(path, "renamed", update=update)
         assert (
-            "history 1, event 1 ('tests.golden.paid', version 1): its member 'euros' (5) is not read any more"
-            in message
+            "history 1, event 1 ('tests.golden.paid', version 1): its field 'euros' (5) is not read any more" in message
         )
-        assert "keeps its stored name with field(name=...)" in message
+        assert "field(name=...)" in message
 
 
 def test_a_member_that_was_dropped_on_purpose_is_said_to_be_in_the_file(path: Path) -> None:
@@ -167,7 +166,7 @@ def test_a_member_that_was_dropped_on_purpose_is_said_to_be_in_the_file(path: Pa
 def test_bytes_that_do_not_fit_any_more_are_found(path: Path) -> None:
     message = complaint(path, "narrower", update=True)
     assert re.search(r"event 1 \('tests\.golden\.paid', version 1\): .*\$\.euros", message)
-    assert "raise the event's version in its class line and lift the old form with @upcasts" in message
+    assert "@upcasts(event" in message
 
 
 def test_a_version_without_an_upcaster_is_found(path: Path) -> None:
@@ -177,14 +176,14 @@ def test_a_version_without_an_upcaster_is_found(path: Path) -> None:
 
 def test_a_name_that_is_not_declared_any_more_is_found(path: Path) -> None:
     message = complaint(path, "closed under another name", update=True)
-    assert "event 2 ('tests.golden.closed', version 1): no event of that name is declared" in message
-    assert "keep the class and its @applies method, also if nothing emits it any more" in message
+    assert "event 2 ('tests.golden.closed', version 1): no event class has this name" in message
+    assert "the class and its @applies method" in message
 
 
 def test_events_that_cannot_be_applied_or_give_another_state_are_found(path: Path) -> None:
     assert "applying it failed: ValueError('no longer allowed')" in complaint(path, "fails to apply")
     message = complaint(path, "counts otherwise")
-    assert "history 1, state: its member 'total' was read as 5, and is now 10" in message
+    assert "history 1, state: its field 'total' was read as 5, and is now 10" in message
     assert "set the history's 'state' to null" in message
 
 
@@ -192,8 +191,8 @@ def test_a_new_version_is_added_with_what_the_old_one_becomes_and_old_entries_st
     first = json.loads(path.read_text())["histories"][0]
     # The state counts what the events say, which are cents now.
     message = complaint(path, "cents")
-    assert "is lifted to version 2, which nobody has looked at yet" in message
-    assert "history 1, state: its member 'total' was read as 5, and is now 0" in message
+    assert "is upcast to version 2" in message
+    assert "history 1, state: its field 'total' was read as 5, and is now 0" in message
     file = json.loads(path.read_text())
     file["histories"][0]["state"] = first["state"] = None
     path.write_text(json.dumps(file))
@@ -207,9 +206,9 @@ def test_a_new_version_is_added_with_what_the_old_one_becomes_and_old_entries_st
 
 
 def test_a_file_of_another_entity_or_of_nothing(path: Path) -> None:
-    message_of = r"it is of 'tests\.golden\.book', and the class is stored as 'pool'"
+    message_of = r"'tests\.golden\.book', but the class is stored as 'pool'"
     with pytest.raises(AssertionError, match=message_of):
         golden_events(Pool, path, [])
     path.write_text("{")
-    with pytest.raises(AssertionError, match="is no golden file"):
+    with pytest.raises(AssertionError, match="not a valid golden file"):
         golden_events(Pool, path, [])

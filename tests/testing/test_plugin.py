@@ -222,10 +222,10 @@ async def test_two_worlds(actor_system, simulated_cluster):
     result.assert_outcomes(failed=4, errors=1)
     result.stdout.fnmatch_lines(
         [
-            "*a test has one world: use either actor_system or simulated_cluster*",
-            "E  *AssertionError: the test has left behind:",
+            "*either actor_system or simulated_cluster*",
+            "E  *AssertionError: *left*behind:",
             "*- a task: forgotten waits at *",
-            "*- an exception that nobody handled: ZeroDivisionError('division by zero')",
+            "*- an unhandled exception: ZeroDivisionError('division by zero')",
             "E  *SimulationStuck: *nothing is scheduled*",
             "E  *LookupError: mine",
         ]
@@ -267,10 +267,10 @@ async def test_two_clusters(simulated_cluster):
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(
         [
-            "E  *SimulationEscape: time.time (called in test_pools) leaves the simulation*",
-            "E  *AssertionError: the run has found:",
+            "E  *SimulationEscape: time.time (called in test_pools) *",
+            "E  *AssertionError: *found these problems:",
             "*- an error was logged: *entity.handler_failed *broken*",
-            "E  *RuntimeError: a test has one simulated cluster*",
+            "E  *RuntimeError: *only one simulated cluster*",
         ]
     )
 
@@ -304,7 +304,7 @@ def test_golden(golden_events):
 """
     missing = run_once(source)
     missing.assert_outcomes(failed=1)
-    missing.stdout.fnmatch_lines(["E  *run pytest with --golden-update*"])
+    missing.stdout.fnmatch_lines(["E  *pytest with --golden-update*"])
     run_once(source, "--golden-update").assert_outcomes(passed=1)
     assert (pytester.path / "golden" / "pool.json").exists()
     run_once(source).assert_outcomes(passed=1)

@@ -77,15 +77,15 @@ async def test_a_probe_records_and_expects(actor_system: ActorSystems) -> None:
 
 async def test_what_a_probe_says_when_it_is_disappointed(actor_system: ActorSystems) -> None:
     probe = Probe.spawn(await actor_system(), "probe")
-    with pytest.raises(AssertionError, match=r"/probe: expected any str, and nothing came within 3 s$"):
+    with pytest.raises(AssertionError, match=r"/probe: expected any str, .* within 3 s$"):
         await probe.expect(str)
     probe.ref.tell(5)
-    with pytest.raises(AssertionError, match=r"another message came\n +expected  any str\n +received  5"):
+    with pytest.raises(AssertionError, match=r"\n +expected  any str\n +received  5"):
         await probe.expect(str)
-    with pytest.raises(AssertionError, match=r"expected 7, and nothing came within 1 s; before came\n +1\. 5"):
+    with pytest.raises(AssertionError, match=r"expected 7, .* within 1 s; earlier messages:\n +1\. 5"):
         await probe.expect(7, within_s=1.0)
     probe.ref.tell(6)
-    with pytest.raises(AssertionError, match=r"expected nothing, and there came\n +1\. 6"):
+    with pytest.raises(AssertionError, match=r"expected nothing.*\n +1\. 6"):
         await probe.expect_nothing(for_s=1.0)
 
 

@@ -27,14 +27,12 @@ def test_a_workflow_is_killed_at_each_boundary_and_its_functions_are_told_apart(
     deaths = killed_everywhere(to(transfer, "t").start("ann", "bob", 30), check=lambda system: money(system, 70, 130))
     assert (deaths.twice, deaths.unkeyed, deaths.never) == (("charge", "mail"), ("mail",), ())
     # The run's beginning and end, two holds and two confirmations, each function, one of which waits in between.
-    assert {"tests.transfer/t had stored Began", "charge was under way", "charge had returned"} <= set(
-        deaths.boundaries
-    )
+    assert {"tests.transfer/t had stored Began", "charge was running", "charge had returned"} <= set(deaths.boundaries)
     assert sum("tests.purse/" in boundary for boundary in deaths.boundaries) == 4
     assert str(deaths) == (
-        f"tests.transfer/t has ended after each of {len(deaths.boundaries)} deaths; functions that can act\n"
+        f"tests.transfer/t finished after each of {len(deaths.boundaries)} crashes. Step functions that can run\n"
         "    twice, under the same step_key():  charge\n"
-        "    twice, and nobody could tell:      mail\n"
+        "    twice, without a step_key():       mail\n"
         "    never:                             none"
     )
 
@@ -74,7 +72,7 @@ def test_a_check_that_fails_says_after_which_death() -> None:
     with pytest.raises(AssertionError) as broken:
         killed_everywhere(to(transfer, "t").start("ann", "bob", 30), check=check)
     [note] = broken.value.__notes__
-    assert re.fullmatch(r"after death 2 of \d+, when tests.purse/ann had stored tests.purse-held", note)
+    assert re.fullmatch(r"after crash 2 of \d+, when tests.purse/ann had stored tests.purse-held", note)
     # Whoever reads it sees the test's own lines.
     assert [entry.frame.code.name for entry in broken.traceback][-1] == "check"
 
@@ -86,7 +84,7 @@ def test_a_check_that_fails_says_after_which_death() -> None:
             lambda: to(transfers.held, "t").start(),
             r"tests.held/t is held: LookupError: lost the key, at .*transfers",
         ),
-        (lambda: to(approved, "t").start("ann"), "tests.approved/t does not end: it is waiting, at signal Approval"),
+        (lambda: to(approved, "t").start("ann"), "tests.approved/t does not finish: it is waiting, at signal Approval"),
     ],
 )
 def test_a_run_that_does_not_end_says_why(start: Callable[[], Any], why: str) -> None:
@@ -113,7 +111,7 @@ def test_runs_that_share_something_are_told_from_runs_that_are_broken() -> None:
 
     with (
         faked(charge, by=charge_once),
-        pytest.raises(AssertionError, match=r"this run is not like the one without a death.*see that `before` resets"),
+        pytest.raises(AssertionError, match=r"without a crash.*`before`"),
     ):
         killed_everywhere(to(transfer, "t").start("ann", "bob", 30))
 
@@ -142,7 +140,7 @@ def test_a_body_that_depends_on_hashes_is_found_with_the_line() -> None:
     with pytest.raises(AssertionError) as found:
         replayed_everywhere(to(transfers.ordered_by_hash, "t").start())
     told = str(found.value)
-    assert "comes to other steps when its body is run again in a process with PYTHONHASHSEED=" in told
+    assert "when it is replayed in a process with PYTHONHASHSEED=" in told
     assert re.search(r"at first  tests.purse/\w+.hold\('t', 1\)  .*transfers.py:\d+\n +then  ", told)
 
 
@@ -163,8 +161,8 @@ def test_clocks_randomness_files_and_the_environment_are_found_in_bodies_with_th
         line_of("    time.time()") + "time.time: use run.now",
         line_of("    random.random()") + "random.random: use run.random or run.new_id()",
         line_of("uuid.uuid4()") + "uuid.uuid4: use run.random or run.new_id()",
-        line_of("os.environ") + "os.environ: put it into a function marked with @step",
-        line_of("open(os.devnull)") + "builtins.open: put it into a function marked with @step",
+        line_of("os.environ") + "os.environ: move it into a function marked with @step",
+        line_of("open(os.devnull)") + "builtins.open: move it into a function marked with @step",
     ]
     assert [line.rpartition("/")[2].partition(",")[0] for line in lines] == expected
 

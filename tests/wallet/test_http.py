@@ -44,8 +44,8 @@ async def test_a_transfer_that_one_side_refuses_changes_nothing(wallet: Node, wa
     table = (await wallet.get("/transfers?phase=refused")).body
     assert (table["phases"]["refused"], table["phases"]["done"]) == (2, 0)
     assert {row["transaction_id"]: row["why"] for row in table["transfers"]} == {
-        "t-1": "ann has not enough money",
-        "t-2": "rich may not have so much money",
+        "t-1": "ann does not have enough money",
+        "t-2": "rich would exceed the maximum balance",
     }
 
 

@@ -23,15 +23,22 @@ __all__ = ["main"]
 def main(arguments: Sequence[str] | None = None) -> int:
     """Prints the verdict. Returns 0 if linearizable, 1 if not or if the search gave up, 2 if nothing was checked."""
     parser = argparse.ArgumentParser(
-        prog="python -m actorkit.testing.checkers", description="Is a recorded history linearizable?"
+        prog="python -m actorkit.testing.checkers", description="Check that a recorded history is linearizable."
     )
-    parser.add_argument("history", type=Path, help="JSON lines, as History.lines writes them")
-    parser.add_argument("--model", required=True, help="a class without arguments, as package.module:Model")
-    parser.add_argument("--type", help="only entities of this type, as in pool")
-    parser.add_argument("--steps", type=int, default=500_000, help="how often the model is asked, for each entity")
+    parser.add_argument("history", type=Path, help="A file of JSON lines, as History.lines writes them.")
+    parser.add_argument(
+        "--model", required=True, help="The model class, as package.module:Model. It must take no arguments."
+    )
+    parser.add_argument("--type", help="Check only entities of this type, such as pool.")
+    parser.add_argument(
+        "--steps",
+        type=int,
+        default=500_000,
+        help="The maximum number of model steps for each entity (default: 500000).",
+    )
     options = parser.parse_args(arguments)
     if options.steps < 1:
-        parser.error("--steps is at least 1")
+        parser.error("--steps must be at least 1.")
     try:
         model = _model(options.model)
         history = _history(options.history)
@@ -53,11 +60,11 @@ class _CannotCheck(Exception):
 def _model(name: str) -> Model[Any]:
     module, _, attribute = name.partition(":")
     if not module or not attribute:
-        raise _CannotCheck(f"--model is a module and a class, as in package.module:Model, not {name!r}")
+        raise _CannotCheck(f"--model must name a module and a class, as in package.module:Model, not {name!r}.")
     try:
         model: Model[Any] = getattr(importlib.import_module(module), attribute)()
     except Exception as error:
-        raise _CannotCheck(f"the model {name} cannot be loaded: {type(error).__name__}: {error}") from error
+        raise _CannotCheck(f"The model {name} cannot be loaded: {type(error).__name__}: {error}.") from error
     return model
 
 
@@ -75,9 +82,9 @@ def _history(path: Path) -> History:
 def _verdicts(history: History, model: Model[Any], entity_type: str | None, steps_max: int) -> list[EntityVerdict]:
     types = sorted({operation.entity.partition("/")[0] for operation in history.operations})
     if not types:
-        raise _CannotCheck("the history has no operations, so there is nothing to check")
+        raise _CannotCheck("The history has no operations, so there is nothing to check.")
     if entity_type is not None and entity_type not in types:
-        raise _CannotCheck(f"the history has no entity of the type {entity_type!r}; it has {', '.join(types)}")
+        raise _CannotCheck(f"The history has no entity of the type {entity_type!r}. Its types are {', '.join(types)}.")
     watched = cast("Model[Any]", _WatchedModel(model))
     try:
         return check_linearizable(
@@ -86,7 +93,7 @@ def _verdicts(history: History, model: Model[Any], entity_type: str | None, step
     except _CannotCheck:
         raise
     except Exception as error:
-        raise _CannotCheck(f"the model failed: {type(error).__name__}: {error}") from error
+        raise _CannotCheck(f"The model failed: {type(error).__name__}: {error}.") from error
 
 
 class _WatchedModel:
@@ -103,7 +110,7 @@ class _WatchedModel:
             return self._model.step(state, operation)
         except Exception as error:
             raise _CannotCheck(
-                f"the model failed on operation {operation.number} ({operation.name} of {operation.entity}): "
+                f"The model failed on operation {operation.number} ({operation.name} of {operation.entity}): "
                 f"{type(error).__name__}: {error}. Correct the history or the model, or choose entities with --type."
             ) from error
 

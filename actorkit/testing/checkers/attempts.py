@@ -71,7 +71,9 @@ def _join(key: str, attempts: Sequence[Operation]) -> tuple[list[Effect], list[V
     answered = {digest: _answered(variant) for digest, variant in variants.items()}
     subject = f"{attempts[0].entity}, key {key!r}"
     violations = [
-        Violation("P3", subject, f"operation {attempt.number} was told that its key was used otherwise: it was not")
+        Violation(
+            "P3", subject, f"operation {attempt.number} got IdempotencyKeyReused, but no other command used its key"
+        )
         for attempt in misused
         if not variants.keys() - {_digest(attempt)}
     ]
@@ -82,7 +84,7 @@ def _join(key: str, attempts: Sequence[Operation]) -> tuple[list[Effect], list[V
     for digest in with_answer:
         first, *others = answered[digest]
         violations += [
-            Violation("P3", subject, f"operation {other.number} was answered otherwise than operation {first.number}")
+            Violation("P3", subject, f"operation {other.number} got a different reply than operation {first.number}")
             for other in others
             if (other.outcome, other.value) != (first.outcome, first.value)
         ]

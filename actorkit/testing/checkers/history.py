@@ -34,7 +34,7 @@ class HistoryError(ValueError):
         self.why = why
 
     def __str__(self) -> str:
-        return f"line {self.line} of the history: {self.why}"
+        return f"Cannot read line {self.line} of the history: {self.why}"
 
 
 class Outcome(enum.Enum):
@@ -127,10 +127,10 @@ class History(msgspec.Struct, frozen=True):
         numbered = ((number, line) for number, line in enumerate(map(_without_mark, lines), 1) if line.strip())
         first = next(numbered, None)
         if first is None:
-            raise HistoryError(1, "there is none: a history begins with a header, at least")
+            raise HistoryError(1, "the file is empty, and a history must begin with a header")
         header = _decode(first[0], first[1], _Header, "header")
         if header.format != _FORMAT:
-            raise HistoryError(first[0], f"it has format {header.format}, and format {_FORMAT} is what is read here")
+            raise HistoryError(first[0], f"it has format {header.format}, but this version reads format {_FORMAT}")
         operations: list[Operation] = []
         seen: set[int] = set()
         for number, line in numbered:
@@ -153,22 +153,22 @@ def _decode(number: int, line: str | bytes, kind: type[Any], what: str) -> Any:
     except UnicodeError as error:
         raise HistoryError(number, "it is not UTF-8; save the file as UTF-8") from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise HistoryError(number, f"it is no {what}: {error}") from error
+        raise HistoryError(number, f"it is not a valid {what}: {error}") from error
 
 
 def _wrong(operation: Operation, seen: set[int]) -> str | None:
     """The reason why a decoded operation makes no sense, or ``None``."""
     if operation.number in seen:
-        return f"operation {operation.number} was there before"
+        return f"operation {operation.number} appears twice"
     if operation.completed_us is None:
         if operation.outcome is not Outcome.UNKNOWN:
-            return f"it ended ({operation.outcome.value}), but does not say when: completed_us is missing"
+            return f"it has an outcome ({operation.outcome.value}), but completed_us is missing"
     elif (operation.completed_us, operation.completed_order) < operation.began:
         return "it was completed before it was invoked"
     value: object = operation.value
     fields = cast("dict[str, Any]", value) if isinstance(value, dict) else {}
     if operation.outcome is Outcome.REJECTED and not isinstance(fields.get("code"), str):
-        return f'the value of a refusal is {{"code": …, "details": …}}, not {value!r}'
+        return f'the value of a rejection must be {{"code": …, "details": …}}, not {value!r}'
     return None
 
 
@@ -240,7 +240,9 @@ class Recorder:
             OverflowError: The history is full.
         """
         if len(self._operations) >= self._operations_max:
-            raise OverflowError(f"the history has {self._operations_max} operations: that is what it may hold")
+            raise OverflowError(
+                f"The history has reached its limit of {self._operations_max} operations. Raise operations_max."
+            )
         self._order += 1
         number = len(self._operations) + 1
         self._operations.append(
@@ -289,7 +291,7 @@ class Recorder:
 
     def _complete(self, number: int, outcome: Outcome, value: Any, at_us: int) -> None:
         if number not in self._open:
-            raise ValueError(f"operation {number} has ended already, or was never begun")
+            raise ValueError(f"Operation {number} has already completed, or was never invoked.")
         self._open.remove(number)
         self._order += 1
         self._operations[number - 1] = msgspec.structs.replace(

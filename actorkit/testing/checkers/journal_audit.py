@@ -47,7 +47,7 @@ def audit_journal(contents: Contents, *, keys_window_us: int = _KEYS_WINDOW_US) 
         violations += _check_commands(stream, records)
         violations += _check_keys(stream, records, keys_window_us)
     for stream in contents.streams.keys() - contents.by_stream().keys():
-        violations.append(Violation("F", stream, "reading the stream gives events, reading the logs gives none"))
+        violations.append(Violation("F", stream, "the stream has events, but the shard logs have none of them"))
     return violations
 
 
@@ -61,11 +61,13 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
     for record in log:
         where = f"position {record.position} ({record.stream}, event {record.sequence})"
         if record.shard != shard:
-            yield Violation("F", subject, f"{where} says that it is of shard {record.shard}")
+            yield Violation("F", subject, f"{where} claims to belong to shard {record.shard}")
         if record.position <= position:
             yield Violation("F", subject, f"{where} comes after position {position}")
         elif gapless and record.position != position + 1 and gaps.first_lost(shard, position, record.position - 1):
-            yield Violation("F", subject, f"{where} comes after position {position}: what was between is lost")
+            yield Violation(
+                "F", subject, f"{where} comes after position {position}, so the records between them are lost"
+            )
         if record.epoch < epoch:
             yield Violation("F", subject, f"{where} was written under epoch {record.epoch}, after epoch {epoch}")
         position, epoch = record.position, max(epoch, record.epoch)
@@ -75,7 +77,7 @@ def _check_log(shard: int, log: Sequence[Recorded], contents: Contents) -> Itera
     if status.head < position or gaps.first_lost(shard, position, status.head):
         yield Violation("F", subject, f"its head is at position {status.head}, its last record at {position}")
     if log and status.epoch < epoch:
-        yield Violation("F", subject, f"its epoch is {status.epoch}, and epoch {epoch} has written")
+        yield Violation("F", subject, f"its epoch is {status.epoch}, but it has records of epoch {epoch}")
 
 
 # ------------------------------------------------------------------------------------------------------------- streams
@@ -96,18 +98,20 @@ def _check_stream(stream: str, records: Sequence[Recorded], contents: Contents) 
         if record.sequence == 0:
             # Without an outcome it is of messages alone, which leave nothing else behind once they are handled.
             if record.type or record.payload or (record.outcome is None and record.key is not None):
-                yield Violation("F", stream, f"{where} is neither an event nor an outcome nor of messages alone")
+                yield Violation("F", stream, f"{where} has no event, no outcome and no message")
             continue
         if record.sequence <= sequence:
-            yield Violation("F", stream, f"{where} comes after event {sequence}: it is there twice, or out of order")
+            yield Violation("F", stream, f"{where} comes after event {sequence}, so it is duplicated or out of order")
         elif record.sequence != sequence + 1:
-            yield Violation("F", stream, f"{where} comes after event {sequence}: what was between is lost")
+            yield Violation("F", stream, f"{where} comes after event {sequence}, so the events between them are lost")
         # Outcomes without events are not read in a recovery: after one, an event may have an earlier time than they.
         sequence, time_us = record.sequence, record.time_us
     events = [record for record in records if record.sequence]
     if contents.streams.get(stream, []) != events:
         count = len(contents.streams.get(stream, []))
-        yield Violation("F", stream, f"reading it gives {count} events, other ones than the {len(events)} in the log")
+        yield Violation(
+            "F", stream, f"the stream has {count} events, which differ from the {len(events)} in the shard's log"
+        )
 
 
 def _check_commands(stream: str, records: Sequence[Recorded]) -> Iterator[Violation]:
@@ -198,11 +202,13 @@ class _Acknowledged:
             if operation.outcome is Outcome.NOT_EXECUTED:
                 # Where a later attempt was executed, only command ids tell them apart.
                 if record is not None and key not in self.keys_executed:
-                    yield self._violation(f"{who} was not executed, and is stored at position {record.position}")
+                    yield self._violation(
+                        f"{who} was reported as not executed, but is stored at position {record.position}"
+                    )
             elif operation.outcome is Outcome.UNKNOWN or operation.code in self.unstored:
                 continue
             elif record is None:
-                yield self._violation(f"{who} was answered, and nothing of it is stored")
+                yield self._violation(f"{who} was acknowledged, but nothing of it is stored")
             else:
                 yield from self._same_answer(who, operation, record)
 
@@ -213,7 +219,9 @@ class _Acknowledged:
                 continue
             who = f"operation {operation.number} ({operation.name}, command {operation.command_id})"
             if operation.outcome is Outcome.NOT_EXECUTED:
-                yield self._violation(f"{who} was not executed, and is stored at position {record.position}")
+                yield self._violation(
+                    f"{who} was reported as not executed, but is stored at position {record.position}"
+                )
             elif operation.outcome is not Outcome.UNKNOWN and operation.key is None:
                 yield from self._same_answer(who, operation, record)
 
@@ -221,16 +229,16 @@ class _Acknowledged:
         asked = {operation.key for operation in self.operations}
         for key, record in self.keyed.items():
             if key not in asked:
-                yield self._violation(f"key {key!r} has an effect at position {record.position}, and nobody used it")
+                yield self._violation(f"key {key!r} has an effect at position {record.position}, but no client used it")
 
     def _same_answer(self, who: str, operation: Operation, record: Recorded) -> Iterator[Violation]:
         outcome = outcome_of(record)
         if outcome is None:
-            yield self._violation(f"{who} was answered, and position {record.position} has no outcome that is readable")
+            yield self._violation(f"{who} was acknowledged, but position {record.position} has no readable outcome")
             return
         told, stored = _told(operation), _stored(outcome)
         if told != stored:
-            yield self._violation(f"{who} was told {told!r}, and position {record.position} has {stored!r}")
+            yield self._violation(f"{who} got the reply {told!r}, but position {record.position} has {stored!r}")
 
     def _violation(self, what: str) -> Violation:
         return Violation("I", self.entity, what)
@@ -286,6 +294,6 @@ def check_snapshots(
             page = page[max((n for n, each in enumerate(page) if each[1] in ORIGIN_NAMES), default=0) :]
             entity_type.fold(state, stream, page, page[0][0] - 1 if page and contents.gaps else 0)
             if restored != state:
-                what = f"the snapshot of event {snapshot.sequence} is not what the events up to it add up to"
+                what = f"the snapshot of event {snapshot.sequence} differs from the state that the events up to it give"
                 violations.append(Violation("P7", stream, what))
     return violations

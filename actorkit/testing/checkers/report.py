@@ -36,7 +36,9 @@ def render_verdict(verdict: EntityVerdict) -> str:
     """The report of one entity."""
     lines = [f"{verdict.entity}: {verdict.verdict.value} ({verdict.operations} operations, {verdict.steps} steps)"]
     if verdict.verdict is Verdict.GAVE_UP:
-        lines.append("  The search used up its steps: this says nothing. Allow it more, or make the history shorter.")
+        lines.append(
+            "  The search used up its steps, so there is no verdict. Allow more steps, or shorten the history."
+        )
     lines += [f"  {contradiction}" for contradiction in verdict.contradictions]
     if verdict.wrong is not None:
         lines += _wrong(verdict.wrong)
@@ -45,19 +47,19 @@ def render_verdict(verdict: EntityVerdict) -> str:
 
 def _wrong(wrong: WrongHistory) -> Iterator[str]:
     count = len(wrong.contradiction)
-    yield f"  The answers marked ! contradict each other ({count} of them). The one that fits nowhere is marked >."
+    yield f"  The replies marked ! contradict each other ({count} of them). The one that fits no order is marked >."
     if any(effect.operation.number not in wrong.contradiction for effect in wrong.effects):
-        yield "  Those marked ? may have happened or not, whatever they were told: it does not help."
+        yield "  Operations marked ? may or may not have happened. Neither choice resolves the contradiction."
     if wrong.left_out:
-        yield f"  {wrong.left_out} more operations are left out: whatever became of them, it does not help."
+        yield f"  {wrong.left_out} more operations are left out. No outcome of theirs resolves the contradiction."
     for state in wrong.before[:_STATES_SHOWN]:
-        yield f"  possible after the earlier ones of those: {state}"
+        yield f"  possible state after the earlier ones: {state}"
     if len(wrong.before) > _STATES_SHOWN:
         yield f"  … or one of {len(wrong.before) - _STATES_SHOWN} other states"
     yield ""
     yield from _timeline(wrong)
     yield ""
-    yield f"  When it came to operation {wrong.culprit.operation.number}, this was possible:"
+    yield f"  Before operation {wrong.culprit.operation.number}, these states were possible:"
     for state, expected in wrong.possible:
         yield f"    {state}" + (f"; it should have answered {expected}" if expected else "")
 

@@ -100,7 +100,7 @@ class JournalCrashSpec(StoreSpec):
 
     @pytest.fixture
     def crash(self) -> CrashStore:
-        raise NotImplementedError("give a fixture crash() -> CrashStore")
+        raise NotImplementedError("Define a fixture crash() that returns a CrashStore.")
 
     async def test_what_was_acknowledged_is_there(self, store: Store, crash: CrashStore) -> None:
         for number in range(BATCHES):

@@ -117,7 +117,7 @@ class StoreSpec:
 
     @pytest.fixture
     def make(self) -> MakeStore:
-        raise NotImplementedError("give a fixture make() -> MakeStore")
+        raise NotImplementedError("Define a fixture make() that returns a MakeStore.")
 
     @pytest_asyncio.fixture
     async def store(self, make: MakeStore) -> AsyncIterator[Store]:

@@ -184,7 +184,7 @@ class Client:
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Sends a `call`, and returns a future for its reply or `CallError`."""
         if call.progress != "made":
-            raise RuntimeError(f"{call!r} was awaited before: make another one")
+            raise RuntimeError(f"{call!r} was already awaited. Call the method again to make a new call.")
         call.command_id = self.next_command_id
         call.progress = "running"
         self._numbers += 1
@@ -257,4 +257,4 @@ class Client:
             return
         self._chosen[waiting.call.pid] += 1
         kind = OutcomeUnknown if waiting.call.handler.kind == "command" else Unavailable
-        waiting.future.set_exception(kind(str(waiting.call.pid), "no answer has come"))
+        waiting.future.set_exception(kind(str(waiting.call.pid), "no reply arrived in time"))

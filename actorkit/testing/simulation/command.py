@@ -32,14 +32,15 @@ _INTERRUPTED_STATUS = 130
 def main(arguments: Sequence[str] | None = None) -> int:
     """0: nothing was found; 1: something was; 130: interrupted before the end, with nothing found until then."""
     parser = argparse.ArgumentParser(
-        prog="python -m actorkit.testing.simulation.command", description="Runs the trials of many seeds."
+        prog="python -m actorkit.testing.simulation.command",
+        description="Run a simulation with many seeds, and shrink the failures.",
     )
-    parser.add_argument("simulation", help="what to run, as package.module:name of a Simulation")
-    parser.add_argument("--seeds", type=int, default=1_000, help="how many (default: 1000)")
-    parser.add_argument("--first", type=int, help="the first of them (default: one by the time, another each time)")
-    parser.add_argument("--processes", type=int, help="on how many processes (default: one for each core)")
-    parser.add_argument("--cases", type=Path, help="a directory for the failing trials that were made smaller")
-    parser.add_argument("--digests", action="store_true", help="only print the hash of each seed's trace")
+    parser.add_argument("simulation", help="The Simulation to run, as package.module:name.")
+    parser.add_argument("--seeds", type=int, default=1_000, help="The number of seeds (default: 1000).")
+    parser.add_argument("--first", type=int, help="The first seed (default: derived from the current time).")
+    parser.add_argument("--processes", type=int, help="The number of worker processes (default: one per core).")
+    parser.add_argument("--cases", type=Path, help="A directory in which to save the shrunk failing trials.")
+    parser.add_argument("--digests", action="store_true", help="Print only the hash of each seed's trace.")
     options = parser.parse_args(arguments)
     first: int = int(time.time()) * 1_000 if options.first is None else options.first
     seeds = range(first, first + options.seeds)
@@ -50,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     console = Console()
     console.print(
-        f"Seeds {seeds.start} to {seeds.stop - 1} of {options.simulation}; Ctrl-C ends it, with what is known."
+        f"Seeds {seeds.start} to {seeds.stop - 1} of {options.simulation}. Ctrl-C stops and reports the results so far."
     )
     began_s = time.monotonic()
     tally, failures, interrupted = _searched(console, options.simulation, seeds, options.processes)
@@ -95,8 +96,8 @@ def _report(console: Console, tally: Tally, took_s: float) -> None:
     console.print(f"Operations: {outcomes or 'none'}")
     if took_s > 0:
         console.print(
-            f"{tally.seeds:,} seeds in {took_s:,.1f} s, {tally.seeds / took_s:,.1f} a second; "
-            f"{tally.simulated_s / 3600:,.1f} simulated hours, {tally.simulated_s / took_s:,.0f} an hour"
+            f"{tally.seeds:,} seeds in {took_s:,.1f} s, {tally.seeds / took_s:,.1f} per second; "
+            f"{tally.simulated_s / 3600:,.1f} simulated hours, {tally.simulated_s / took_s:,.0f} per hour"
         )
 
 
@@ -132,7 +133,7 @@ def _shrink(console: Console, simulation: Simulation[Any], failures: Sequence[Fa
             seeds.setdefault(finding.kind, failure.seed)
     directory.mkdir(parents=True, exist_ok=True)
     for kind, seed in list(seeds.items())[:_KINDS_SHRUNK]:
-        console.print(f"Making seed {seed} smaller, for what is of the kind {kind} ...", markup=False)
+        console.print(f"Shrinking seed {seed} for the finding {kind} ...", markup=False)
         try:
             case = shrunk(simulation, simulation.trial(seed), kind)
         except (ValueError, KeyboardInterrupt) as error:

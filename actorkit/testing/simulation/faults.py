@@ -37,38 +37,38 @@ class FaultKind(msgspec.Struct, frozen=True):
 
 CATALOGUE: dict[str, FaultKind] = {
     "partition": FaultKind((1,), "", "node"),
-    "one_way_partition": FaultKind((2,), "from 0.5: what is sent to it is lost, else what it sends", "node"),
+    "one_way_partition": FaultKind((2,), "from 0.5, its incoming messages are lost; below, its outgoing ones", "node"),
     "non_transitive_links": FaultKind((3,), "", "links", nodes_min=3),
     "flapping_links": FaultKind((4,), "how often: every 2 s to every 20 ms", "node"),
-    "slow_network": FaultKind((5, 7), "up to 5 s more for each message, which so overtake each other", "links"),
+    "slow_network": FaultKind((5, 7), "delays each message by up to 5 s, which reorders them", "links"),
     "repeated_requests": FaultKind((6,), "probability that a request arrives twice", "links"),
     "lost_messages": FaultKind((8, 24), "probability, up to a half", "links"),
     "lost_store_answers": FaultKind((8, 19), "probability, up to a half", "store", lasts_min_s=0.2),
     "pause": FaultKind((9, 10), "", "node"),
-    "pause_at_step": FaultKind((10,), "after so many parts of 400 steps", "node"),
+    "pause_at_step": FaultKind((10,), "the step at which it happens, as a fraction of 400", "node"),
     "suspend": FaultKind((9,), "", "node"),
-    "wall_jump": FaultKind((11,), "0 is an hour back, 1 an hour forth", "node"),
+    "wall_jump": FaultKind((11,), "0 is an hour back, 1 an hour forward", "node"),
     "clock_rate": FaultKind((12,), "0 is 5 % slow, 1 is 5 % fast", "node"),
     "crash": FaultKind((13, 23), "", "node"),
-    "crash_at_step": FaultKind((15, 23), "after so many parts of 400 steps", "node"),
+    "crash_at_step": FaultKind((15, 23), "the step at which it happens, as a fraction of 400", "node"),
     "store_crash": FaultKind((13, 14), "", "store"),
     "machine_crash": FaultKind((13, 14, 23), "", "node"),
     "read_errors": FaultKind((16,), "probability, up to a half", "store"),
     "write_errors": FaultKind((16,), "probability, up to a half", "store"),
-    "sync_error": FaultKind((16, 42), "after so many parts of 20 syncs", "store", lasts_min_s=1.0),
+    "sync_error": FaultKind((16, 42), "the sync that fails, as a fraction of 20", "store", lasts_min_s=1.0),
     "disk_full": FaultKind((17,), "", "store"),
     "slow_disk": FaultKind((10,), "up to 300 times slower", "store"),
-    "store_unreachable": FaultKind((18,), "from 0.5: connections are refused, else silence", "node"),
+    "store_unreachable": FaultKind((18,), "from 0.5, connections are refused; below, they time out", "node"),
     "stolen_shards": FaultKind((20, 21, 44), "the share of shards", "store"),
     "leave": FaultKind((22,), "", "node"),
     "corrupt_snapshots": FaultKind((25,), "", "store"),
     "crash_in_snapshot": FaultKind((26,), "probability for each snapshot", "store", lasts_min_s=2.0),
-    "store_goes_back": FaultKind((41,), "by so many parts of what it has", "store", in_swarm=False),
+    "store_goes_back": FaultKind((41,), "the fraction of the writes that is lost", "store", in_swarm=False),
     "late_appends": FaultKind((19, 43), "probability, up to a half", "store", lasts_min_s=0.5),
     "refused_payloads": FaultKind((44,), "probability for each batch, up to a half", "store"),
     "member_partition": FaultKind(
         (1, 2),
-        "from other nodes only; below a third: what it sends them is lost, above two thirds: what they send, else both",
+        "below a third, its messages to other nodes are lost; above two thirds, theirs to it; otherwise both",
         "node",
         nodes_min=2,
     ),
@@ -106,7 +106,7 @@ class FaultPlan(msgspec.Struct, frozen=True):
         plan = msgspec.json.decode(data, type=cls)
         unknown = {fault.kind for fault in plan.faults} - CATALOGUE.keys()
         if unknown:
-            raise msgspec.ValidationError(f"there are no faults of the kind {', '.join(sorted(unknown))}")
+            raise msgspec.ValidationError(f"The fault kind {', '.join(sorted(unknown))} is unknown.")
         return plan
 
 

@@ -34,15 +34,13 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 _SEAMS = {
-    Reach.THREADS: "a simulation has one thread: do it in a task, or wrap it in a seam that tests replace",
-    Reach.SOCKETS: "send through the simulated network (World.network), or put a transport of your own behind a "
-    "protocol",
-    Reach.PROCESSES: "start simulated processes with World instead",
-    Reach.FILES: "read files before the run begins; what is to be durable goes through the simulated store",
-    Reach.CLOCK: "read the clock that actorkit hands out (context.now_us, actorkit.clock.Clock), or loop.time()",
-    Reach.WAITING: "await asyncio.sleep(...)",
-    Reach.RANDOMNESS: "draw from the randomness that actorkit hands out (context.new_id, actorkit.clock.Randomness) or "
-    "from the seed",
+    Reach.THREADS: "A simulation has one thread. Use a task, or inject a fake in tests.",
+    Reach.SOCKETS: "Use the simulated network (World.network), or inject a fake transport in tests.",
+    Reach.PROCESSES: "Start simulated processes with World instead.",
+    Reach.FILES: "Read files before the run begins, and keep durable data in the simulated store.",
+    Reach.CLOCK: "Use actorkit's clock (context.now_us, actorkit.clock.Clock) or loop.time().",
+    Reach.WAITING: "Use await asyncio.sleep(...).",
+    Reach.RANDOMNESS: "Use context.new_id, actorkit.clock.Randomness, or a generator made from the seed.",
 }
 _CRUMB = Struct("<dIQ")
 _STEPS_AT_ONE_INSTANT_MAX = 1_000_000
@@ -313,7 +311,7 @@ class SimulatedLoop(BareLoop):
         return process.state is ProcessState.RUNNING
 
     def _spins(self) -> SimulationStuck:
-        why = f"{_STEPS_AT_ONE_INSTANT_MAX} calls have run at {self.now_s:.6f} s without time going on"
+        why = f"{_STEPS_AT_ONE_INSTANT_MAX} callbacks have run at {self.now_s:.6f} s without time advancing"
         return SimulationStuck(why, self.waiting())
 
     def _jump(self) -> None:
@@ -326,7 +324,9 @@ class SimulatedLoop(BareLoop):
         due_s = timers[0][0]
         if due_s > self.now_s:
             if due_s > self._time_max_s:
-                raise SimulationStuck(f"it has not ended within {self._time_max_s:g} s", self.waiting())
+                raise SimulationStuck(
+                    f"the run has not ended within {self._time_max_s:g} s of virtual time", self.waiting()
+                )
             self.now_s = due_s
             self._steps_max = self.steps + _STEPS_AT_ONE_INSTANT_MAX
             if len(self.crumbs) > 1 << 16:

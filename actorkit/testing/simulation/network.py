@@ -81,7 +81,14 @@ class Network:
     def listen(
         self, address: str, receive: Receive, *, process: Process | None = None, refused: Refused | None = None
     ) -> None:
-        """Delivers messages for the address to that process (by default the running one), until another listens."""
+        """Delivers the messages for an address, until another listener takes it over.
+
+        Args:
+            address: The address to listen on.
+            receive: Called with each message.
+            process: The process in which the callbacks run. Defaults to the running one.
+            refused: Called when a target refuses a message that was sent from this address.
+        """
         self._listeners[address] = (process or self._loop.current, receive, refused)
 
     def send(self, source: str, target: str, message: bytes, *, connection: int = 0, may_repeat: bool = True) -> int:

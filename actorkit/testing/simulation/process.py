@@ -70,7 +70,7 @@ class MachineClock:
         return true_s
 
     def set_rate(self, rate: float) -> None:
-        """Makes the clock run this many times as fast as true time. Timers must then be rescheduled."""
+        """Makes the clock run `rate` times as fast as true time. Reschedule the timers afterwards."""
         self._rebase()
         self.rate = rate
 

@@ -69,7 +69,7 @@ def _limited(seconds: float) -> Generator[None]:
         return
 
     def ring(*_: object) -> None:
-        raise TimeoutError(f"the run has not ended after {seconds:g} s of real time")
+        raise TimeoutError(f"The run has not ended after {seconds:g} s of real time.")
 
     before = signal.signal(signal.SIGALRM, ring)
     signal.setitimer(signal.ITIMER_REAL, seconds)

@@ -41,7 +41,10 @@ def shrink(
     """
     result = run(trial)
     if kind not in result.kinds:
-        raise ValueError(f"run again, the trial of seed {trial.seed} has no finding of the kind {kind}")
+        raise ValueError(
+            f"The trial of seed {trial.seed} cannot be shrunk, because running it again gives no finding of the kind "
+            f"{kind}."
+        )
     steps: list[Callable[[Trial[S]], Iterator[Trial[S]]]] = [_fewer_faults, _less_asked(simpler), _weaker_faults]
     tries = 1
     progress = True

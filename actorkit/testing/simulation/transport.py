@@ -78,7 +78,7 @@ class SimulatedTransport:
     async def listen(self, address: str, acceptor: Acceptor) -> str:
         """The address is the transport's own."""
         if address != self._address:
-            raise OSError(f"{address} is no address of this machine, which has {self._address}")
+            raise OSError(f"{address} is not an address of this machine, which has {self._address}.")
         self._acceptor = acceptor
         return address
 

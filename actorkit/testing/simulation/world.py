@@ -190,7 +190,9 @@ class World(Machines):
             for line in self.complaints
             if not any(allowed.search(line) for allowed in self._allowed)
         ]
-        found += [f"nobody handled: {each.get('exception') or each.get('message')!r}" for each in self.loop.unhandled]
+        found += [
+            f"unhandled exception: {each.get('exception') or each.get('message')!r}" for each in self.loop.unhandled
+        ]
         found += [
             f"{node.name} answered after the deadline: {late}"
             for node in self.nodes
