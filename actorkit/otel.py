@@ -108,16 +108,18 @@ class _Tracer:
     def command(self, decision: Decision) -> _CommandSpan | None:
         call, settles = decision.call, decision.settles
         trace = call.trace
-        is_caused = settles is not None or call.driver is not None
-        if not is_caused and trace.trace_parent and not trace.is_sampled:
-            return None
-        is_reminder = settles is not None and settles.name is not None
-        is_late = is_reminder or (is_caused and self._is_late(trace, decision.time_us))
-        # The library's own queries, and the saves of runs, would fill the backend with traces of one span.
-        is_save = call.driver is not None and call.key is None and call.handler.name == "advance"
-        may_be_root = call.handler.kind == "command" and not is_save
-        if not self._is_wanted(trace, is_late=is_late, may_be_root=may_be_root):
-            return None
+        if settles is None and call.driver is None:
+            # Most calls end here, so this path is kept short.
+            is_reminder = is_late = False
+            if not (trace.is_sampled if trace.trace_parent else call.handler.kind == "command" and self._takes_root()):
+                return None
+        else:
+            is_reminder = settles is not None and settles.name is not None
+            is_late = is_reminder or self._is_late(trace, decision.time_us)
+            # The saves of runs would fill the backend with traces that show nothing else.
+            is_save = call.driver is not None and call.key is None and call.handler.name == "advance"
+            if not self._is_wanted(trace, is_late=is_late, may_be_root=not is_save):
+                return None
         attributes = {"actorkit.entity": decision.entity.stream, "actorkit.command_id": call.command_id}
         kind, attributes["actorkit.kind"] = SpanKind.SERVER, call.handler.kind
         if settles is not None:
@@ -192,11 +194,12 @@ class _Tracer:
 
     def _is_wanted(self, trace: Trace, *, is_late: bool, may_be_root: bool) -> bool:
         """True if the sampler is to be asked for a span."""
-        is_sampled = trace.is_sampled
         if trace.trace_parent and not is_late:
-            return is_sampled
-        if is_sampled or not may_be_root:
-            return may_be_root
+            return trace.is_sampled
+        return may_be_root and (trace.is_sampled or self._takes_root())
+
+    def _takes_root(self) -> bool:
+        """True for ``root_ratio`` of the calls, evenly spaced."""
         self._root_credit += self._root_ratio
         if self._root_credit < 1:
             return False
@@ -300,5 +303,6 @@ def _within(trace: Trace, context: SpanContext) -> Trace:
         state = state[: _TRACE_STATE_MAX_CHARS + 1].rpartition(",")[0]
     if state != ("" if origin is None else origin.trace_state):
         origin = replace(origin or Origin(), trace_state=state)
-    parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+    # Half the time of an f-string, for every request.
+    parent = "00-%032x-%016x-%02x" % (context.trace_id, context.span_id, context.trace_flags)  # noqa: UP031
     return Trace(trace.correlation, trace.causation, parent, origin)

@@ -53,6 +53,7 @@ BENCHMARKS = (
     "read_model_overload",
     "roster",
     "tracing",
+    "lineage",
 )
 
 

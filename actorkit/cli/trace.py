@@ -30,7 +30,7 @@ _FIELDS_MAX_CHARS: Final = 160
 @as_json
 @journal_option
 def trace(id: str, limit: int, as_json: bool, journal: str) -> None:
-    """Show everything that a request or an event caused, and what led to it.
+    """Show the causes and effects of a request or event.
 
     ID is the request of actorkit.context(request=...), an event such as Order/o-1/3, an entity (for its newest event)
     or a run (for its start). The tree follows messages, reminders and workflow runs across all nodes.

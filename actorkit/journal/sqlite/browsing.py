@@ -1,10 +1,10 @@
-"""Searches and counts for operators in SQLite. Each call has a connection of its own, so recoveries never wait."""
+"""Searches and counts for operators in SQLite. Each search has a connection of its own, so recoveries never wait."""
 
 from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from heapq import nlargest
 from itertools import starmap
@@ -61,8 +61,10 @@ _RUN: Final = "SELECT stream, phase, step, tries, why, begun_us, changed_us FROM
 class SqliteBrowser:
     """The ``Browser`` of a SQLite journal that this process has open."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, seek: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]]) -> None:
+        """``seek`` reads on the store's own connection. It is for the many short index reads of a lineage."""
         self._file = file
+        self._seek = seek
 
     async def count_streams(self) -> dict[str, int]:
         def count(db: sqlite3.Connection) -> dict[str, int]:
@@ -88,13 +90,11 @@ class SqliteBrowser:
         return list(map(_pending, (await self._read(read))[:limit]))
 
     async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
-        def read(db: sqlite3.Connection) -> list[Any]:
-            return [row for statement in _PENDING[:2] for row in db.execute(statement, (stream, limit))]
-
-        return list(map(_pending, (await self._read(read))[:limit]))
+        rows = [row for statement in _PENDING[:2] for row in await self._seek(statement, (stream, limit))]
+        return list(map(_pending, rows[:limit]))
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        return list(starmap(Recorded, await self._rows(READ_LINKED, (link, since_us, limit))))
+        return list(starmap(Recorded, await self._seek(READ_LINKED, (link, since_us, limit))))
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         return list(map(_pending, await self._rows(_FAILING, (limit,))))

@@ -372,7 +372,7 @@ class SqliteJournal:
     def browser(self) -> SqliteBrowser:
         """Searches and counts for the console and the command line."""
         self._open_writer()
-        return SqliteBrowser(self._file)
+        return SqliteBrowser(self._file, self._read)
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
         return {(type, phase): count for type, phase, count in await self._read(COUNT_RUNS, ())}
