@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import traceback
 from contextlib import AsyncExitStack
 
 import click
@@ -79,6 +80,9 @@ def diff(
         report = asyncio.run(compare())
     except (ActorkitError, OSError) as error:
         raise _NotCompared(printable(str(error), keep_newlines=True)) from error
+    except Exception as error:
+        # Python's own status for a traceback is 1, which CI would take for a finding.
+        raise _NotCompared(printable(traceback.format_exc(), keep_newlines=True)) from error
     if as_json:
         click.echo(printable_json(report))
     else:

@@ -124,7 +124,7 @@ class _Worker:
         try:
             await read_forms(self._store, declared, owns=True, read_only=True)
         except EventMismatch as mismatch:
-            found.problems.extend(mismatch.problems)
+            found.problems.extend(what for what, _ in mismatch.problems)
         return found
 
     async def fold(self, request: Fold) -> list[list[Folded]]:
