@@ -94,3 +94,10 @@ def test_every_command_and_option_that_a_page_uses_exists():
                 command = f"{command} {word}"
         assert command != "actorkit" or not words[1][0].islower(), (page, words)
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)
+
+
+def test_the_architecture_page_lists_every_layer():
+    layers = (PROJECT / ".importlinter").read_text().partition("\nlayers =\n")[2].partition("\nexhaustive")[0]
+    listed = CURRENT[DOCS / "explanation" / "architecture.md"].partition("## Layers")[2].split("```")[1]
+    names = " ".join(line.partition("   ")[0] for line in listed.splitlines()[1:])
+    assert sorted(re.findall(r"\w+", names)) == sorted(re.findall(r"\w+", layers))
