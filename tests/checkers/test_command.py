@@ -82,7 +82,7 @@ UNKNOWN += '"completed_us":2,"outcome":"replied"}'
     ("lines", "options", "why"),
     [
         (UNKNOWN, ["--type", "Pool"], "'Pool'. Its types are pool"),
-        (UNKNOWN, [], r"operation 7 (grow\x1b of pool/p): ValueError: a pool has no operation"),
+        (UNKNOWN, [], r"operation 7 (grow\x1b of pool/p): ValueError: A pool has no operation"),
         (UNKNOWN.replace("grow\\u001b", "reserve"), [], "operation 7 (reserve of pool/p)"),
         (UNKNOWN, ["--model", "tests.checkers.models"], "as in package.module:Model"),
         (UNKNOWN, ["--model", "builtins:object"], "model failed"),

@@ -43,7 +43,7 @@ async def test_a_run_whose_arguments_this_release_does_not_know_is_held_and_othe
         run = system.get(greet, "g-1")
         while (status := await run.status()).phase != "held":
             await asyncio.sleep(0)
-        assert "stored arguments" in status.why
+        assert "its arguments" in status.why
         assert await system.get(greet, "g-2")("bob") == "hello bob"
 
 

@@ -219,7 +219,7 @@ async def test_a_node_does_not_execute_a_run_of_a_higher_version(actor_system):
     await system.get(new, "r").start()
     system = await restarted(actor_system, system, old.runs)
     await system.get(old, "r").signal(Approval())
-    assert "version 2, but this node has version 1" in (await reaches(system.get(old, "r"), "held")).why
+    assert "version 2, and this node has version 1" in (await reaches(system.get(old, "r"), "held")).why
     assert effects == []
     system = await restarted(actor_system, system, new.runs)
     await system.get(new, "r").result()

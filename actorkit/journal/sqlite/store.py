@@ -162,7 +162,11 @@ class SqliteJournal:
             )
 
     async def upgrade(self, progress: Progress | None = None) -> None:
-        """Migrates an older journal, after copying it to ``<file>.schema-<number>.bak``. ``open`` does this too."""
+        """Migrates an older journal, after copying it to `<file>.schema-<number>.bak`. `open` does this too.
+
+        Args:
+            progress: Called with the current stage, the amount done and the total.
+        """
         await upgrade(self._file, busy_timeout_s=self._settings.busy_timeout_s, progress=progress)
 
     def outdated_schema(self) -> int | None:
