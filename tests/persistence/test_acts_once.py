@@ -310,7 +310,7 @@ async def test_what_is_asked_for_by_name_is_known_or_refused_with_the_reason(nod
     for bad in (b"", b"\xff", b"\x81\xa6amount\xa1x", b"\x80", b"\x91\x05"):
         with pytest.raises(TypeError, match="put"):
             handler.signature.decode(bad)
-    with pytest.raises(ConfigurationError, match=r"no handler 'nonsense' in the program of node .*, only at_version,"):
+    with pytest.raises(ConfigurationError, match=r"no handler 'nonsense' in the program of node .*: at_version,"):
         region.handler("account", "nonsense")
     with pytest.raises(ConfigurationError, match="no entity class named 'nonsense'"):
         region.handler("nonsense", "put")
