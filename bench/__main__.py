@@ -38,6 +38,7 @@ BENCHMARKS = (
     "workflows",
     "sleeping_runs",
     "waiting_runs",
+    "retention",
     "limits",
     "schedules",
     "tables",

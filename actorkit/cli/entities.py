@@ -86,7 +86,8 @@ def history(entity: str, at: str | None, only_changes: bool | None, as_json: boo
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
         after = 0 if at is None else await _version_at(store, entity, at) - 1
-        if at is not None and (after < 0 or not await store.read_stream(entity, after=after, limit=1)):
+        found = [] if at is None or after < 0 else await store.read_stream(entity, after=after, limit=1)
+        if at is not None and [event.sequence for event in found] != [after + 1]:
             raise click.ClickException(
                 f"{entity} has no event at {at}. Run the command without --at to see its versions and times."
             )

@@ -13,7 +13,7 @@ from actorkit.projection.causal import CausalReader
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.letters import Letter
 from actorkit.projection.projector import Projector
-from actorkit.projection.reading import Cursor, Page
+from actorkit.projection.reading import BrokenLog, Cursor, Page
 
 __all__ = ["OrderedProjector"]
 
@@ -48,7 +48,13 @@ class OrderedProjector(Projector):
             self._is_stale = False
             self._cursors = await self._progress.load(shards)
             self._merged = CausalReader(self._source.store, self._cursors, self._settings.events_max)
-        records = await self._merged.next()
+        try:
+            records = await self._merged.next()
+        except BrokenLog as broken:
+            if broken.reason == "gap":
+                # The reader may be ahead of the stored cursor, and only that one can stop the projection.
+                broken.cursor = self._cursors[broken.shard]
+            raise
         pages: list[Page] = []
         if records or self._passed():
             async with self._progress.writing() as db:

@@ -36,6 +36,7 @@ PUBLIC_MODULES = (
     "actorkit.journal.memory",
     "actorkit.journal.postgres",
     "actorkit.journal.protocols",
+    "actorkit.journal.removal",
     "actorkit.journal.urls",
     "actorkit.journal.settings",
     "actorkit.journal.sqlite",

@@ -1,6 +1,7 @@
 """`self.delete()`."""
 
 import asyncio
+from contextlib import aclosing
 
 import msgspec
 import pytest
@@ -287,3 +288,11 @@ def test_a_command_may_be_named_delete_and_misuse_is_explained():
     with pytest.raises(DeclarationError, match="always empties"):
 
         class Wrong(PersistentActor[Applying, Noted]): ...
+
+
+async def test_a_follower_sees_the_deletion(actor_system):
+    system = await actor_system(Notebook)
+    await system.get(Notebook, "n").note("old")
+    async with aclosing(system.events(Notebook, "n")) as events:
+        await system.get(Notebook, "n").close(then="new")
+        assert [(await anext(events)).event for _ in range(3)] == [Noted("old"), Deleted(), Noted("new")]

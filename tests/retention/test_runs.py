@@ -1,6 +1,7 @@
 """`@workflow(keep=...)`, on virtual time."""
 
 import asyncio
+from contextlib import suppress
 from datetime import timedelta
 
 import msgspec
@@ -329,3 +330,25 @@ def test_keep_must_be_a_positive_timedelta(keep):
 
         @workflow(keep=keep)
         async def wrong(run: Run) -> None: ...
+
+
+@workflow(name="retention.launcher", keep=timedelta(hours=1))
+async def launcher(run: Run) -> None:
+    await run.get(order, "child").start("orphan", DAY)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(60):
+            await run.get(order, "watched").result()
+
+
+async def test_children_outlive_their_removed_parent_and_a_terminated_run_is_removed(actor_system):
+    system = await actor_system(Notebook)
+    for id in ("watched", "terminated"):
+        await system.get(order, id).start(id, DAY)
+    await system.get(launcher, "l").start()
+    await asyncio.sleep(2 * HOUR)
+    assert await runs_in(system, launcher) == []
+    await system.get(order, "terminated").terminate()
+    await asyncio.sleep(4 * DAY)
+    assert sorted(await system.get(Notebook, "orders").read()) == ["orphan", "watched"]
+    assert await runs_in(system, order) + await runs_in(system, launcher) == []
+    assert await system.store.read_refused(after=0, limit=9) == []
