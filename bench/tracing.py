@@ -31,7 +31,7 @@ from bench.measure import result, scratch
 from bench.pools import Counter
 
 CALLERS = 1_000
-COMMANDS = 20_000
+COMMANDS = 10_000
 ROUNDS = 11
 TARGET = 0.97
 

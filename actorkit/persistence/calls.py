@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, Type
 
 import msgspec
 
-from actorkit.call_context import capture
+from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
@@ -153,7 +153,7 @@ class Call(Coroutine[Any, Any, R]):
     # ------------------------------------------------------------------------------------------------- as a coroutine
 
     def __await__(self) -> Generator[Any, Any, R]:
-        if self.trace is NO_TRACE:
+        if self.trace is NO_TRACE and ambient.get() is not NO_TRACE:
             self.trace = capture.trace()
         future = self.target.begin(self)
         # An answer that is there at once waits for the next turn of the loop, or such calls would starve others.
