@@ -284,7 +284,7 @@ def _conclude(console: Console, figures: Figures, pools: int) -> None:
         )
     else:
         console.print(
-            f"Every answer and all {pools:,} pools match the recomputed results on every node: 0 differences",
+            f"0 differences: all answers and {pools:,} pools are correct on every node.",
             style="bold green",
         )
 

@@ -164,7 +164,7 @@ async def test_the_command_asks_every_node_that_it_is_given() -> None:
         arguments = ["--url", f"{first}, {second}/", "--url", first, "--limit", "100"]
         result = await asyncio.to_thread(CliRunner().invoke, replay, arguments)
     assert result.exit_code == 0, result.output
-    assert "on every node: 0 differences" in result.output.replace("\n", " ")
+    assert "0 differences: all answers" in result.output.replace("\n", " ")
     assert one.availability_asked.is_set()
     assert other.availability_asked.is_set()
     assert min(one.requests, other.requests) > 20

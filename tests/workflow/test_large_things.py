@@ -66,7 +66,7 @@ async def test_what_is_too_large_is_refused_at_the_edge_or_holds_the_run() -> No
         await held.start(LARGEST)
         while (status := await held.status()).phase != "held":
             await asyncio.sleep(0)
-        assert "its result is too large" in status.why
+        assert "the result, which is too large" in status.why
         assert len(await system.get(gives, "d")(998_000)) == 998_000
 
 
