@@ -44,6 +44,7 @@ BENCHMARKS = (
     "tables",
     "rebuild",
     "archive",
+    "console",
     "http_reserve",
     "http_remote_reserve",
     "availability",

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import unquote
 
+import msgspec
 import structlog
 from aiohttp import web
 
@@ -18,7 +19,7 @@ from actorkit.console.source import Source
 from actorkit.errors import InvalidId
 from actorkit.ids import PersistenceId
 
-__all__ = ["Page", "PageError", "Route", "redirect"]
+__all__ = ["Page", "PageError", "Route", "json_response", "redirect"]
 
 _log = structlog.get_logger("actorkit.console")
 _NUMBER_MAX_DIGITS: Final = 18
@@ -55,6 +56,10 @@ class Route(NamedTuple):
     path: str
     handler: Callable[[Page], Awaitable[web.Response]]
     access: Literal["open", "view", "act"] = "view"
+
+
+def json_response(value: object) -> web.Response:
+    return web.Response(body=msgspec.json.format(msgspec.json.encode(value)), content_type="application/json")
 
 
 def redirect(location: str) -> web.Response:

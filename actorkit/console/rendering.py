@@ -14,7 +14,7 @@ from markupsafe import Markup, escape
 
 from actorkit._util.terminal import printable
 from actorkit.console.charts import sparkline
-from actorkit.console.tree import brief, path_text, tree_of
+from actorkit.console.tree import brief, excerpt_of, path_text
 
 __all__ = ["ROOT", "counted", "duration", "number", "templates", "url"]
 
@@ -104,13 +104,13 @@ def templates() -> jinja2.Environment:
         brief=brief,
         counted=counted,
         duration=duration,
+        excerpt=excerpt_of,
         lines=_lines,
         number=number,
         path=path_text,
         ref=_ref,
         sparkline=sparkline,
         tone=_tone,
-        tree=tree_of,
         utc=_utc,
         whole=_whole,
     )

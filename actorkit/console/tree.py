@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -11,16 +12,18 @@ from actorkit._util.terminal import printable_json
 from actorkit.persistence.history import plain
 from actorkit.queries.fields import members
 
-__all__ = ["Node", "Path", "brief", "path_text", "tree_of", "value_at"]
+__all__ = ["Node", "Path", "brief", "excerpt_of", "path_text", "tree_of", "value_at"]
 
 Path: TypeAlias = tuple[str | int, ...]
 
 _TOP_CHILDREN_MAX: Final = 100
 _CHILDREN_MAX: Final = 20
 _NODES_MAX: Final = 600
+_EXCERPT_NODES_MAX: Final = 40
 _DEPTH_MAX: Final = 8
 _TEXT_MAX_CHARS: Final = 500
 _TOP_TEXT_MAX_CHARS: Final = 100_000
+_SEALED: Final = re.compile(r"<sealed [0-9a-f]{8}>")
 _PREVIEW_MAX_CHARS: Final = 70
 _OPEN_MAX_CHILDREN: Final = 6
 
@@ -31,7 +34,7 @@ class Node:
 
     key: str | int
     kind: str
-    """``map``, ``list``, ``text``, ``number`` or ``literal``."""
+    """``map``, ``list``, ``text``, ``number``, ``literal`` or ``sealed``."""
     text: str
     children: list[Node] = field(default_factory=list["Node"])
     hidden: int = 0
@@ -51,6 +54,11 @@ def tree_of(
     return _Builder(link).node(value, (), list(changed), offset, _NODES_MAX)
 
 
+def excerpt_of(value: Any) -> Node:
+    """A small tree, for the many values in a timeline."""
+    return _Builder(None).node(value, (), [], 0, _EXCERPT_NODES_MAX)
+
+
 def value_at(value: Any, path: Sequence[str | int]) -> Any:
     """The part of a value at a path. Raises ``LookupError``."""
     for part in path:
@@ -63,6 +71,8 @@ def value_at(value: Any, path: Sequence[str | int]) -> Any:
 
 def brief(value: Any, limit: int = 120) -> str:
     """A plain value as JSON on one line, shortened."""
+    if isinstance(value, str) and _SEALED.fullmatch(value):
+        return value
     text = repr(value) if isinstance(value, float) else printable_json(value)
     return text if len(text) <= limit else f"{text[:limit]}…"
 
@@ -115,7 +125,9 @@ class _Builder:
         if not isinstance(value, str):
             kind = "literal" if value is None or isinstance(value, bool) else "number"
             return Node(key, kind, brief(value), is_changed=is_changed)
-        most = _TEXT_MAX_CHARS if path else _TOP_TEXT_MAX_CHARS
+        if _SEALED.fullmatch(value):
+            return Node(key, "sealed", value, is_changed=is_changed)
+        most = _TEXT_MAX_CHARS if path or self._link is None else _TOP_TEXT_MAX_CHARS
         node = Node(key, "text", printable_json(value[:most]), hidden=max(len(value) - most, 0), is_changed=is_changed)
         if node.hidden and path and self._link is not None:
             node.more = self._link(path, 0)

@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from actorkit.persistence.history import plain
+from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
 
@@ -36,6 +37,8 @@ def field_changes(before: Any, after: Any, state: Any) -> list[FieldChange]:
 
 def members(value: Any) -> dict[Any, Any] | list[Any] | None:
     """The fields, entries or elements of a value, without copying them; ``None`` for a scalar."""
+    if isinstance(value, Sealed):
+        return None
     if isinstance(value, msgspec.Struct):
         named = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
         return {name: member for name, member in named if member is not msgspec.UNSET}
@@ -67,7 +70,7 @@ def _named(change: Change, before: Any, state: Any) -> FieldChange:
         path.append(part)
         live = _member(members(live) if live is not msgspec.UNSET else None, part)
     new = change.value
-    if isinstance(live, msgspec.Struct) and new is not msgspec.UNSET:
+    if isinstance(live, msgspec.Struct) and isinstance(new, list | tuple):
         new = plain(members(live))
     return FieldChange(change.op, tuple(path), old if change.op in ("set", "remove") else msgspec.UNSET, new)
 

@@ -3,44 +3,53 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 from collections import OrderedDict
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from actorkit.journal.protocols import Store, StoredSnapshot
+from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.recovery import Recovery
-from actorkit.persistence.snapshots import encode_snapshot, encode_state, event_digest, restore_state
+from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_state
 
 __all__ = ["Replayer"]
 
 _PAGE_EVENTS: Final = 2_500
-_CHECKPOINT_MAX_BYTES: Final = 1 << 17
-"""Checking that a larger state survives encoding takes longer than replaying many pages."""
-_CACHE_MAX_BYTES: Final = 16 << 20
+_CACHE_MAX_BYTES: Final = 32 << 20
 _ENTRY_BYTES: Final = 500
 
 
-class Replayer:
-    """Replays entities from stored snapshots, and from checkpoints that it keeps in at most 16 MiB of memory.
+class _Key(NamedTuple):
+    entity_type: EntityType
+    stream: str
+    sequence: int
 
-    A checkpoint is a snapshot that is never stored. Like one, it is ignored unless it matches the journal and the code.
-    """
+
+class _Checkpoint(NamedTuple):
+    event: bytes
+    """The digest of the last event in the state. A restored journal may have another one there."""
+    state: bytes
+    """A pickle: unlike a snapshot, it is an exact copy without a costly check. It never leaves this process."""
+
+
+class Replayer:
+    """Replays entities from stored snapshots, and from checkpoints that it keeps in at most 32 MiB of memory."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._checkpoints: OrderedDict[tuple[str, int], StoredSnapshot] = OrderedDict()
+        self._checkpoints: OrderedDict[_Key, _Checkpoint] = OrderedDict()
         self._bytes = 0
 
     async def state_at(self, entity_type: EntityType, stream: str, version: int) -> Any:
         """A new state object with the events up to ``version``. Raises ``EventError`` and ``JournalError``."""
-        store, replay = self._store, await self._start(entity_type, stream, version)
-        is_small = True
+        replay = await self._start(entity_type, stream, version)
+        due = next_snapshot(replay.sequence, replay.size_bytes, _PAGE_EVENTS)
         while replay.sequence < version:
-            limit = min(_PAGE_EVENTS - replay.sequence % _PAGE_EVENTS, version - replay.sequence)
-            page = await store.read_events(stream, after=replay.sequence, limit=limit)
+            limit = min(_PAGE_EVENTS, version - replay.sequence)
+            page = await self._store.read_events(stream, after=replay.sequence, limit=limit)
             if not page.sequences:
                 break
             if page.sequences[0] > replay.sequence + 1 and page.kinds[0][0] in ORIGIN_NAMES:
@@ -48,41 +57,51 @@ class Replayer:
                 replay.sequence = page.sequences[0] - 1
                 continue
             replay.fold(entity_type, stream, page)
-            if is_small and replay.sequence % _PAGE_EVENTS == 0:
-                is_small = await self._keep(entity_type, stream, replay)
+            if replay.sequence >= due:
+                size_bytes = await self._keep(_Key(entity_type, stream, replay.sequence), replay.state)
+                due = next_snapshot(replay.sequence, size_bytes, _PAGE_EVENTS)
             await asyncio.sleep(0)
         return replay.state
 
     async def _start(self, entity_type: EntityType, stream: str, version: int) -> Recovery:
-        kept = [each for (name, sequence), each in self._checkpoints.items() if name == stream and sequence <= version]
-        candidates = [*await self._store.load_snapshots(stream, max_sequence=version), *kept]
-        origin = await newest_origin(self._store, stream, version, None)
-        for snapshot in sorted(
-            (each for each in candidates if each.sequence >= origin), key=lambda each: -each.sequence
-        ):
-            event = await self._store.read_stream(stream, after=snapshot.sequence - 1, limit=1)
-            state = restore_state(entity_type, snapshot, event[0] if event else None)
-            if not isinstance(state, str):
-                return Recovery(state, snapshot.sequence)
-        return Recovery(entity_type.new_state(), max(origin - 1, 0))
+        """The newest of these that is usable: a checkpoint, a snapshot, the last deletion, the empty state."""
+        start = max(await newest_origin(self._store, stream, version, None) - 1, 0)
+        kept = [
+            key for key in self._checkpoints if key[:2] == (entity_type, stream) and start < key.sequence <= version
+        ]
+        key = max(kept, key=lambda key: key.sequence, default=None)
+        for snapshot in await self._store.load_snapshots(stream, max_sequence=version):
+            if snapshot.sequence > (start if key is None else key.sequence):
+                state = restore_state(entity_type, snapshot, await self._event(stream, snapshot.sequence))
+                if not isinstance(state, str):
+                    return Recovery(state, snapshot.sequence, size_bytes=len(snapshot.payload))
+        if key is not None:
+            event, checkpoint = await self._event(stream, key.sequence), self._checkpoints.get(key)
+            if event is not None and checkpoint is not None and checkpoint.event == event_digest(event):
+                with suppress(Exception):  # unpickling runs the user's code
+                    state = pickle.loads(checkpoint.state)  # noqa: S301 - made by _keep
+                    return Recovery(state, key.sequence, size_bytes=len(checkpoint.state))
+        return Recovery(entity_type.new_state(), start)
 
-    async def _keep(self, entity_type: EntityType, stream: str, replay: Recovery) -> bool:
-        """Takes a checkpoint. Returns false if the state is too large for one, or does not survive encoding."""
-        events = await self._store.read_stream(stream, after=replay.sequence - 1, limit=1)
-        with suppress(Exception):  # comparing states runs the user's code
-            if len(encode_state(replay.state)) <= _CHECKPOINT_MAX_BYTES:
-                digest = event_digest(events[0])
-                self._add(encode_snapshot(entity_type, stream, replay.sequence, replay.time_us, digest, replay.state))
-                return True
-        return False
+    async def _keep(self, key: _Key, state: Any) -> int:
+        """Takes a checkpoint, and returns its size. A state that cannot be pickled counts as very large."""
+        event = await self._event(key.stream, key.sequence)
+        try:
+            pickled = pickle.dumps(state, pickle.HIGHEST_PROTOCOL)
+        except Exception:  # noqa: BLE001 - pickling runs the user's code
+            return _CACHE_MAX_BYTES
+        if event is not None and len(pickled) <= _CACHE_MAX_BYTES // 2:
+            checkpoint = _Checkpoint(event_digest(event), pickled)
+            self._bytes += _size(checkpoint) - _size(self._checkpoints.pop(key, None))
+            self._checkpoints[key] = checkpoint
+            while self._bytes > _CACHE_MAX_BYTES:
+                self._bytes -= _size(self._checkpoints.popitem(last=False)[1])
+        return len(pickled)
 
-    def _add(self, checkpoint: StoredSnapshot) -> None:
-        key = checkpoint.stream, checkpoint.sequence
-        self._bytes += _size(checkpoint) - _size(self._checkpoints.pop(key, None))
-        self._checkpoints[key] = checkpoint
-        while self._bytes > _CACHE_MAX_BYTES:
-            self._bytes -= _size(self._checkpoints.popitem(last=False)[1])
+    async def _event(self, stream: str, sequence: int) -> Recorded | None:
+        found = await self._store.read_stream(stream, after=sequence - 1, limit=1)
+        return found[0] if found and found[0].sequence == sequence else None
 
 
-def _size(checkpoint: StoredSnapshot | None) -> int:
-    return 0 if checkpoint is None else len(checkpoint.payload) + _ENTRY_BYTES
+def _size(checkpoint: _Checkpoint | None) -> int:
+    return 0 if checkpoint is None else len(checkpoint.state) + _ENTRY_BYTES

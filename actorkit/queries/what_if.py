@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, Literal
 
@@ -13,12 +14,14 @@ from actorkit.journal.protocols import EventPage, Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.persistence.models import validated
+from actorkit.persistence.sealed import Sealed
 from actorkit.queries.fields import FieldChange, field_changes
 from actorkit.queries.replaying import Replayer
 
-__all__ = ["EDITS_MAX", "Edit", "WhatIf", "check_edits", "what_if"]
+__all__ = ["EDITS_MAX", "Edit", "WhatIf", "checked_edits", "what_if"]
 
 EDITS_MAX: Final = 20
+_SEALED: Final = re.compile(r'\{"__sealed__":"[A-Za-z0-9+/=]*"\}')
 _PAGE_EVENTS: Final = 2_500
 
 
@@ -71,7 +74,7 @@ async def what_if(
     Commands do not run again, so later events stay as they were decided. Raises ``ConfigurationError`` for an invalid
     edit, and ``EventError`` if the real history cannot be replayed.
     """
-    check_edits(entity_type, edits, version)
+    edits = await checked_edits(store, entity, entity_type, edits, version)
     # At one version, the stored event is dropped or changed before others are inserted after it.
     ordered = sorted(edits, key=lambda edit: (edit.version, edit.op == "insert"))
     events = [None if edit.op == "drop" else _event_of(entity_type, edit) for edit in ordered]
@@ -94,8 +97,11 @@ async def what_if(
     return WhatIf(state, field_changes(real, plain(state), state))
 
 
-def check_edits(entity_type: EntityType, edits: Sequence[Edit], version: int) -> None:
-    """Raises ``ConfigurationError`` unless the edits apply to a history that ends at ``version``."""
+async def checked_edits(
+    store: Store, entity: str, entity_type: EntityType, edits: Sequence[Edit], version: int
+) -> list[Edit]:
+    """Returns the edits with their sealed values filled in. Raises ``ConfigurationError`` unless they apply to a
+    history that ends at ``version``."""
     if len(edits) > EDITS_MAX:
         raise ConfigurationError(f"A what-if has at most {EDITS_MAX} edits. Remove one first.")
     replaced = [edit.version for edit in edits if edit.op != "insert"]
@@ -104,8 +110,22 @@ def check_edits(entity_type: EntityType, edits: Sequence[Edit], version: int) ->
     for edit in edits:
         if edit.version > version or _kept_before(edit) < 0:
             raise ConfigurationError(f"There is no event {edit.version}. Choose a version from 1 to {version}.")
+    filled = [await _with_sealed_values(store, entity, edit) for edit in edits]
+    for edit in filled:
         if edit.op != "drop":
             _event_of(entity_type, edit)
+    return filled
+
+
+async def _with_sealed_values(store: Store, entity: str, edit: Edit) -> Edit:
+    """Replaces each text such as ``<sealed 5f1c09ab>`` with the value that it stands for in the stored event."""
+    fields = edit.fields
+    if "<sealed " in fields:
+        for record in await store.read_stream(entity, after=edit.version - 1, limit=1):
+            stored = msgspec.json.encode(msgspec.msgpack.decode(record.payload)).decode() if record.type else ""
+            for sealed in _SEALED.findall(stored):
+                fields = fields.replace(f'"{msgspec.json.decode(sealed, type=Sealed[Any])!r}"', sealed)
+    return msgspec.structs.replace(edit, fields=fields)
 
 
 def _kept_before(edit: Edit) -> int:

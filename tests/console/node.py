@@ -20,4 +20,5 @@ async def serve(directory: str, name: str) -> None:
 
 
 if __name__ == "__main__":
+    actorkit.logs.configure(json=True)
     actorkit.run(serve(*sys.argv[1:]))

@@ -42,7 +42,7 @@ PAGES = {
     "limit": url("/limit", name="con-desk"),
     "dead-letters": url("/dead-letters"),
     "cluster": url("/cluster"),
-    "missing": url("/entity", id=f"{ACCOUNT}!"),
+    "missing": url("/entity", id=f"con-account/{'w' * 256}"),
     "sign-in": url("/sign-in"),
 }
 LAYOUT_FAULTS = """() => {
@@ -267,7 +267,7 @@ async def test_one_run_is_signalled_cancelled_terminated_and_rewound(bank, page)
 async def test_a_bulk_action_touches_only_the_runs_that_it_showed(bank, page):
     system, fix = bank.system, bank.directory / "fix"
     await bank.go(url("/runs"))
-    await page.get_by_label("Workflow", exact=True).select_option("con_buggy")
+    await page.get_by_role("combobox", name="Workflow").select_option("con_buggy")
     await page.get_by_role("checkbox", name="held").check()
     await page.get_by_role("button", name="Filter").click()
     await page.get_by_role("link", name="Terminate…").click()

@@ -5,9 +5,12 @@ import json
 import re
 import subprocess
 import sys
+from datetime import date
 from types import SimpleNamespace
 
 import aiohttp
+import msgspec
+import pydantic
 import pytest
 import pytest_asyncio
 from click.testing import CliRunner
@@ -15,7 +18,7 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 import actorkit
-from actorkit import ActorSystem
+from actorkit import ActorSystem, Event, PersistentActor, Run, Sealed, State, applies, command, step, workflow
 from actorkit.cli.main import main
 from actorkit.console.access import SESSION_S, Signer
 from actorkit.console.pages import ROUTES
@@ -29,6 +32,52 @@ from tests.console.kit import fill, reaches, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ACTIONS = [route.path for route in ROUTES if route.access == "act"]
+
+
+class Address(pydantic.BaseModel):
+    city: str
+    since: date
+
+
+class ConRegistered(Event):
+    name: Sealed[str]
+    age: int
+    address: Address
+
+
+class Person(State):
+    name: Sealed[str] | None = None
+    age: int = 0
+    rooms: dict[int, Address] = msgspec.field(default_factory=dict)
+
+    @applies(ConRegistered)
+    def registered(self, event: ConRegistered) -> None:
+        self.name, self.age, self.rooms[event.age] = event.name, event.age, event.address
+
+
+class ConCustomer(PersistentActor[Person, ConRegistered], name="con-customer"):
+    @command
+    def register(self, name: Sealed[str], age: int, address: Address) -> None:
+        self.emit(ConRegistered(name, age, address))
+
+
+@step
+async def con_echo(value: int) -> int:
+    return value
+
+
+@workflow
+async def con_long(run: Run, steps: int) -> str:
+    for number in range(steps):
+        await con_echo(2**62 + number)
+    return "x" * 500_000
+
+
+@workflow
+async def con_again(run: Run, left: int) -> int:
+    if left:
+        run.again(con_again, left - 1)
+    return left
 
 
 class Visitor:
@@ -129,6 +178,46 @@ async def test_a_deleted_entity_says_so_and_keeps_its_past(bank, visitor):
     assert "closed deleted" in (await visitor.get(url("/entities", type="con-account", q="clos"))).text
     past = await visitor.get(url("/entity", id="con-account/closed", version=1, format="json"))
     assert json.loads(past.html)["state"]["cents"] == 7
+
+
+async def test_a_sealed_value_stays_sealed_and_survives_a_what_if(bank, visitor):
+    name, entity = Sealed(b"ciphertext"), "con-customer/c-1"
+    await bank.system.get(ConCustomer, "c-1").register(name, 30, Address(city="Faro", since=date(2020, 1, 2)))
+    page = await visitor.get(url("/entity", id=entity))
+    assert f"name {name!r} (changed)" in page.text
+    assert '30 {city: "Faro", since: "2020-01-02"}' in page.text
+    assert "__sealed__" not in page.html
+    form = await visitor.get(url("/what-if", id=entity, op="change", at=1))
+    fields = html.unescape(re.search(r"<textarea.*?>(.*)</textarea>", form.html, re.DOTALL)[1])
+    edit = {
+        "id": entity,
+        "op": "change",
+        "at": "1",
+        "event": "ConRegistered",
+        "fields": fields.replace("Faro", "Porto"),
+    }
+    page = await visitor.get((await visitor.post("/what-if", edit)).headers["Location"])
+    assert 'What if rooms["30"].city "Faro" "Porto" State after' in page.text
+
+
+async def test_a_long_run_with_a_large_result_has_small_pages_and_exact_numbers(bank, visitor):
+    await bank.system.get(con_long, "l-1")(250)
+    last = await visitor.get(url("/run", id="con_long/l-1"))
+    assert "53 to 252 of 252" in last.text
+    assert str(2**62 + 249) in last.text
+    assert len(last.html) < 300_000
+    assert json.loads((await visitor.get(links(last, "Open as JSON")[0])).html) == "x" * 500_000
+    assert "steps 250" in (await visitor.get(links(last, "Earlier")[0])).text
+
+
+async def test_a_run_that_began_again_links_to_its_previous_history(bank, visitor):
+    await bank.system.get(con_again, "a-1")(2)
+    page = await visitor.get(url("/run", id="con_again/a-1"))
+    for left in (0, 1):
+        assert f"left {left}" in page.text
+        page = await visitor.get(links(page, "Previous history")[0])
+    assert "left 2" in page.text
+    assert not links(page, "Previous history")
 
 
 async def test_a_large_state_is_shown_in_pages_with_its_change_first(bank, visitor):

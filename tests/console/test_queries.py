@@ -158,6 +158,12 @@ async def test_the_slider_replays_few_events_once_it_has_been_further():
             (("notes", "same", "times"), 10_000, 10_001),
         ]
 
+        # Another history under the same name, as after a restore, must not get the checkpoints of the first.
+        async with ActorSystem(shards=1) as restored:
+            await restored.get(ConAccount, "long").deposit(2, times=3000)
+            replayer._store = restored.store
+            assert (await replayer.state_at(ACCOUNT, name, 2_600)).cents == 5_200
+
 
 async def test_the_clusters_activity_adds_up_nodes_and_remembers_one_that_has_gone(monkeypatch):
     now = SimpleNamespace(slot=1000)

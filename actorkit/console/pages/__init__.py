@@ -1,4 +1,4 @@
-"""The console's pages, one module for each section. Each has a template of the same name."""
+"""The console's pages, one module for each section. Their templates are in ``../templates``."""
 
 from typing import Final
 
@@ -35,3 +35,4 @@ ROUTES: Final = [
     *cluster.ROUTES,
     *sign_in.ROUTES,
 ]
+"""The routes of all pages."""

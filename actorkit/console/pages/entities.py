@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.page import Page, PageError, Route, json_response, redirect
 from actorkit.console.rendering import url
 from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
 from actorkit.persistence.history import plain
@@ -102,7 +102,7 @@ def _as_json(name: str, version: int, timeline: Timeline) -> web.Response:
         "event": None if event is None else {"name": event.event, "time": event.time, "fields": event.fields},
         "state": plain(timeline.state),
     }
-    return web.Response(body=msgspec.json.format(msgspec.json.encode(shown)), content_type="application/json")
+    return json_response(shown)
 
 
 ROUTES: Final = [Route("GET", "/entities", entities), Route("GET", "/entity", entity)]

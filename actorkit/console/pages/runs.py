@@ -6,9 +6,10 @@ from collections import Counter
 from datetime import UTC, datetime
 from typing import Any, Final
 
+import msgspec
 from aiohttp import web
 
-from actorkit.console.page import Page, PageError, Route
+from actorkit.console.page import Page, PageError, Route, json_response
 from actorkit.console.rendering import url
 from actorkit.queries.messages import pending_calls
 from actorkit.queries.run_timeline import read_run
@@ -82,6 +83,10 @@ async def run(page: Page) -> web.Response:
         detail = "It was never started, or its workflow's retention has removed it. Ids are case-sensitive."
         raise PageError(404, f"There is no run {pid}", detail)
     entries, offset = timeline.entries, page.number("offset")
+    if (place := page.number("entry")) is not None:
+        if place >= len(entries) or entries[place].value is msgspec.UNSET:
+            raise PageError(404, f"Entry {place} of {pid} has no value", "Open the run, and choose a step.")
+        return json_response(entries[place].value)
     # A long run opens at its end, where a problem usually is.
     offset = max(len(entries) - _ENTRIES, 0) if offset is None else min(offset, len(entries) - 1)
     started, is_open = entries[0].time, not timeline.state.is_over and until is None
@@ -93,6 +98,7 @@ async def run(page: Page) -> web.Response:
         pid=pid,
         name=str(pid),
         until=until,
+        last_version=timeline.version,
         state=timeline.state,
         is_open=is_open,
         entries=shown,

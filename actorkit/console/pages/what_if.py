@@ -16,7 +16,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.queries.entities import TimelineEvent, timeline_event, version_at
-from actorkit.queries.what_if import Edit, check_edits, what_if
+from actorkit.queries.what_if import Edit, checked_edits, what_if
 
 __all__ = ["ROUTES"]
 
@@ -43,7 +43,10 @@ async def show(page: Page) -> web.Response:
     draft = _draft(page, at, entity_type, events)
     if page.request.method == "POST" and draft is not None:
         try:
-            edits, draft = _with(edits, draft, entity_type, newest), None
+            others = edits if draft.op == "insert" else _without_replaced(edits, draft.version)
+            await checked_edits(store, name, entity_type, [*others, draft], newest)
+            compact = msgspec.structs.replace(draft, fields=msgspec.json.format(draft.fields, indent=-1))
+            edits, draft = [*others, compact], None
         except ConfigurationError as invalid:
             error = str(invalid)
         else:
@@ -99,12 +102,6 @@ def _draft(page: Page, at: int, entity_type: EntityType, events: Sequence[Timeli
         return Edit(op, at, stored.event, _indented(stored.fields))
     event = min(entity_type.codec.by_name)
     return Edit(op, at, event, _example(entity_type.codec.by_name[event]))
-
-
-def _with(edits: Sequence[Edit], new: Edit, entity_type: EntityType, newest: int) -> list[Edit]:
-    others = edits if new.op == "insert" else _without_replaced(edits, new.version)
-    check_edits(entity_type, [*others, new], newest)
-    return [*others, msgspec.structs.replace(new, fields=msgspec.json.format(new.fields, indent=-1))]
 
 
 def _without_replaced(edits: Sequence[Edit], version: int) -> list[Edit]:

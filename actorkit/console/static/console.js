@@ -2,6 +2,8 @@
 "use strict";
 
 const REFRESH_MS = 5000;
+const REFRESH_MAX_MS = 20000;
+const PAUSE_FACTOR = 50; // a slow page, such as that of a very long run, is refreshed less often
 const ANSWER_MS = 30000;
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
@@ -73,9 +75,11 @@ function refreshLive(button) {
     getSelection().isCollapsed &&
     !document.querySelector("[data-live] :is(a, button):active");
   async function refresh() {
+    const begun = performance.now();
     const loaded = isWanted() ? await load(location.href) : null;
+    const pause = loaded ? (performance.now() - begun) * PAUSE_FACTOR : 0;
     if (loaded && isWanted()) for (const part of document.querySelectorAll("[data-live]")) swap(part.id, loaded);
-    setTimeout(refresh, REFRESH_MS);
+    setTimeout(refresh, Math.min(Math.max(pause, REFRESH_MS), REFRESH_MAX_MS));
   }
   setTimeout(refresh, REFRESH_MS);
 }
