@@ -7,6 +7,9 @@ The packages form layers, and each imports only those below it. `.importlinter` 
 `docs/explanation/architecture.md` explains them.
 """
 
+from importlib import import_module as _import_module
+from typing import TYPE_CHECKING
+
 from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
@@ -28,7 +31,6 @@ from actorkit.errors import (
     StepFailed,
     Unavailable,
 )
-from actorkit.limits import Debounce, Limit, Rule
 from actorkit.node import ActorSystem, run
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
@@ -40,7 +42,6 @@ from actorkit.persistence.published import published
 from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.state import State, applies
 from actorkit.readmodel.view import View
-from actorkit.schedules import Cron, Schedule
 from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
@@ -49,6 +50,22 @@ from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_key
+
+if TYPE_CHECKING:
+    from actorkit.limits import Debounce, Limit, Rule
+    from actorkit.schedules import Cron, Schedule
+else:
+    _LAZY = {"Debounce": "limits", "Limit": "limits", "Rule": "limits", "Cron": "schedules", "Schedule": "schedules"}
+    _deprecated_name = globals()["__getattr__"]  # installed by _compat
+
+    def __getattr__(name: str) -> object:
+        if name not in _LAZY:
+            return _deprecated_name(name)
+        return getattr(_import_module(f"actorkit.{_LAZY[name]}"), name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_LAZY})
+
 
 __version__ = "0.2.0"
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
 import structlog
 
@@ -52,8 +52,6 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
-from actorkit.schedules.cron import SchedulePlan
-from actorkit.schedules.declared import LABEL, Catalog, Declarations
 from actorkit.sharding.following import EventEnvelope, Following
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
@@ -64,6 +62,10 @@ from actorkit.workflow.listening import Listening
 from actorkit.workflow.listing import RunListing
 from actorkit.workflow.retention import Retention
 from actorkit.workflow.runner import Runner
+
+if TYPE_CHECKING:
+    from actorkit.schedules.cron import SchedulePlan
+    from actorkit.schedules.declared import Declarations
 
 __all__ = ["ActorSystem", "run"]
 
@@ -97,6 +99,12 @@ def exit_process(error: JournalFailed) -> None:
     _log.critical("node.journal_failed", why=str(error), action="The process exits now. Restart it.")
     logs.drain()
     os._exit(_EXIT_STATUS_AFTER_FAILED_SYNC)
+
+
+def _declarations(schedules: Mapping[str, SchedulePlan]) -> Declarations:
+    from actorkit.schedules.declared import Declarations
+
+    return Declarations(schedules)
 
 
 def _identity(name: str | None, incarnation: bytes) -> NodeId:
@@ -179,7 +187,7 @@ class ActorSystem:
         self._entities = tuple(dict.fromkeys(entities))
         self.settings = settings
         self._overrides = overrides_by_dependency(dependencies)
-        self._schedules = None if schedules is None else Declarations(schedules)
+        self._schedules = None if schedules is None else _declarations(schedules)
         self._owns = owns and not client
         self._client = client
         self._listen = listen
@@ -299,7 +307,7 @@ class ActorSystem:
         )
         labels, port = self._labels, None
         if self._schedules is not None:
-            labels = {**labels, LABEL: self._schedules.label}
+            labels = {**labels, **self._schedules.labels}
         if self._operations:
             port = OperationsPort(self, None if self._console == "off" else self._make_console)
             opened.push_async_callback(port.close)
@@ -341,8 +349,7 @@ class ActorSystem:
         opened.push_async_callback(self.retention.close)
         self._start_inbox()
         if self._schedules is not None:
-            declaring = self._schedules.apply(clustering.cluster, lambda: self.get(Catalog, "all"))
-            self.region.begin_task(declaring, "actorkit.schedules")
+            self.region.begin_task(self._schedules.apply(clustering.cluster, self.get), "actorkit.schedules")
         self._stage = ""
         if port is not None:
             port.node_started()

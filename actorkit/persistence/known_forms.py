@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 
 from actorkit.errors import DeclarationError, EventMismatch
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
+from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.forms import left_out, misfits, stored_form
 from actorkit.persistence.pending import check_pending, commands_digest
@@ -139,7 +140,10 @@ async def read_forms(
     found = await store.read_forms()
     if not owns:
         found = StoredForms([form for form in found.forms if form.type in declared], found.releases)
-    types = [entity_type for _, entity_type in sorted(declared.items()) if entity_type is not None]
+    # A program stays the same whether or not it has imported the built-in types.
+    types = [each for name, each in sorted(declared.items()) if each is not None and name not in BUILT_IN]
+    used = sorted(BUILT_IN.keys() & {form.type for form in found.forms})
+    declared = {**declared, **{name: built_in_type(name) for name in used}}
     program = [form for entity_type in types for form in _declared(entity_type, 0)]
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands"; earlier versions of actorkit wrote "events" alone.

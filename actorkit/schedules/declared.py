@@ -29,11 +29,11 @@ from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
 
-__all__ = ["LABEL", "Catalog", "Declarations"]
+__all__ = ["Catalog", "Declarations"]
 
 _log = structlog.get_logger("actorkit.schedules")
 
-LABEL: Final = "actorkit.schedules"
+_LABEL: Final = "actorkit.schedules"
 _DECLARED_MAX: Final = 1_000
 _NAME_MAX_CHARS: Final = ID_MAX_CHARS - len(DECLARED)
 _RETRY_S: Final = 1.0
@@ -80,9 +80,9 @@ class Declarations:
             _check(name, plan)
         check_size("the declared schedules", msgspec.msgpack.encode(self._plans))
         digests = sorted((name, plan.digest) for name, plan in self._plans.items())
-        self.label = blake2b(msgspec.msgpack.encode(digests), digest_size=8).hexdigest()
+        self.labels = {_LABEL: blake2b(msgspec.msgpack.encode(digests), digest_size=8).hexdigest()}
 
-    async def apply(self, cluster: Cluster, catalog: Callable[[], Catalog]) -> None:
+    async def apply(self, cluster: Cluster, get: Callable[[type[Catalog], str], Catalog]) -> None:
         """Declare the schedules whenever the members have changed and agree on them. Runs until it is cancelled."""
         differing: list[str] = []
         async for members in cluster.follow():
@@ -93,15 +93,15 @@ class Declarations:
                 # Without a valid lease, this node's view of the members may be old.
                 if cluster.valid():
                     with suppress(CallError):
-                        await catalog().declare(self._plans)
+                        await get(Catalog, "all").declare(self._plans)
                         break
                 await asyncio.sleep(_RETRY_S)
 
     def _differing(self, members: Sequence[Member]) -> list[str]:
         """The nodes that declare other schedules. Nodes without shards count only if no owner declares any."""
-        declaring = [member for member in members if LABEL in member.labels]
+        declaring = [member for member in members if _LABEL in member.labels]
         voting = [member for member in declaring if member.owns] or declaring
-        return [member.node.name for member in voting if member.labels[LABEL] != self.label]
+        return [member.node.name for member in voting if member.labels[_LABEL] != self.labels[_LABEL]]
 
 
 def _check(name: object, plan: object) -> None:

@@ -20,6 +20,7 @@ from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed,
 from actorkit.ids import NodeId, PersistenceId, shard_of
 from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.messages import DELIVERY
@@ -252,6 +253,8 @@ class Region:
         """
         if name in self._types:
             return self._types[name]
+        if name in BUILT_IN:
+            return self.register(built_in_type(name).cls)
         found = [declared for declared in _declared(PersistentActor) if declared.name == name]
         if len(found) != 1:
             what = "no entity class" if not found else f"{len(found)} entity classes"

@@ -17,7 +17,7 @@ from actorkit import ActorSystem, Cron, Debounce, Limit, Rule, Run, Schedule, wo
 from actorkit.cli.main import main
 from actorkit.limits import read_limit
 from actorkit.schedules import read_schedule
-from tests.cli.processes import ACTORKIT, started
+from tests.cli.processes import ACTORKIT, PROJECT, started
 from tests.compatibility.history import unpack_release
 from tests.schedules.old_node import sched_shared
 
@@ -128,6 +128,40 @@ async def test_ticks_and_permits_survive_kill_9(url, tmp_path):
         await until(lambda: limit_has(system, 0, 0))
         ticks = await tick_times(system.store)
         assert (len(ticks), {b - a for a, b in pairwise(ticks)}) == (count, {timedelta(seconds=1)})
+
+
+PLAIN_PROGRAM = """
+import asyncio, sys
+from actorkit import ActorSystem
+from tests.schedules.old_node import sched_shared
+
+async def main():
+    async with ActorSystem(sys.argv[1], shards=2) as system:
+        await system.served()
+        print([name for name in ("actorkit.schedules", "actorkit.limits", "cronsim") if name in sys.modules])
+        print(len((await system.store.read_forms()).releases), flush=True)
+        await asyncio.to_thread(sys.stdin.readline)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+async def test_a_program_without_schedules_loads_them_only_to_serve_those_of_others(tmp_path):
+    url, pipe = f"sqlite:///{tmp_path}/journal.db", asyncio.subprocess.PIPE
+    start = partial(asyncio.create_subprocess_exec, sys.executable, "-c", PLAIN_PROGRAM, url, stdin=pipe, stdout=pipe)
+    node = await start(cwd=PROJECT)
+    try:
+        assert await node.stdout.readline() == b"[]\n"
+        async with ActorSystem(url, owns=False) as client:
+            await client.get(Schedule, "s").set.options(deadline_s=60)(Cron("* * * * * *").runs(sched_shared))
+            await until(partial(client.store.streams, "sched_shared", after="", limit=1))
+            programs = len((await client.store.read_forms()).releases)
+    finally:
+        await node.communicate(b"\n")
+    output, _ = await (await start(cwd=PROJECT)).communicate(b"\n")
+    assert b"actorkit.schedules" in output
+    assert int(output.split()[-1]) == programs
 
 
 @asynccontextmanager
