@@ -8,6 +8,7 @@ whoever serves the history does, and the history stores what only one of them pr
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final
@@ -87,6 +88,8 @@ class Runner:
         self._drives: dict[str, Drive] = {}
         self._idle: set[str] = set()
         """The runs in memory that only wait for other runs."""
+        self._resting: OrderedDict[str, None] = OrderedDict()
+        """The waiting runs whose entity may still be in memory, oldest first."""
         self._unread: dict[int, None] = {}
         """Shards whose active runs have not been looked for."""
         self._has_unread = asyncio.Event()
@@ -183,6 +186,9 @@ class Runner:
         """Acts on what the history of a run has stored: its end, a signal, or that it is to go on."""
         note, stream = append.run, append.stream
         assert note is not None
+        self._resting.pop(stream, None)
+        if note.phase == Phase.WAITING:
+            self._rests(stream)
         events = {event.type: event for event in append.events}
         drive = self._drives.get(stream)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
@@ -204,6 +210,15 @@ class Runner:
             drive.is_wanted = note.phase == Phase.RUNNING
             if Signalled.event_name in events:
                 drive.signalled()
+
+    def _rests(self, stream: str) -> None:
+        """Notes a run that has begun to wait, and passivates the longest waiting one if there are too many."""
+        if len(self._resting) >= max(self.settings.waiting_in_memory_max, 1):
+            oldest, _ = self._resting.popitem(last=False)
+            entity = self.region.memory.here.get(PersistenceId.parse(oldest))
+            if entity is not None and entity.idle and oldest not in self._drives:
+                self.region.memory.remove(entity)
+        self._resting[stream] = None
 
     def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
         """Goes on with a run, unless it is under way; from ``began`` if nothing else has happened yet."""

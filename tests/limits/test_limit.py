@@ -352,6 +352,15 @@ async def test_waiting_runs_do_not_take_the_places_that_holders_need(actor_syste
     await finish(system, [await start(system, f"r{n}") for n in range(10)])
 
 
+async def test_only_the_newest_waiting_runs_keep_their_entity_in_memory(actor_system):
+    system = await actor_system(settings=settings(waiting_in_memory_max=3))
+    runs = [await start(system, f"r{n}") for n in range(12)]
+    await asyncio.sleep(0.1)
+    assert {pid.id for pid in system.region.memory.here if pid.type == "lim_job"} == {"r0", "r9", "r10", "r11"}
+    await finish(system, runs)
+    assert usage.order == [f"r{n}" for n in range(12)]
+
+
 async def test_runs_beyond_the_size_of_a_gate_ask_again_and_other_keys_get_in(actor_system, monkeypatch):
     monkeypatch.setattr(gate, "SIZE_MAX", 12)
     system = await actor_system()
