@@ -47,7 +47,7 @@ async def _write(path: Path, events: int) -> None:
     await store.announce("writer", b"", joins=True)
     await store.acquire(range(store.shards), owner="writer")
     codec, time_us = entity_type_of(Stock).codec, time.time_ns() // 1000 - 365 * 86_400_000_000
-    streams = [f"{Stock.entity_type.name}/{number}" for number in range(events // EVENTS_EACH)]
+    streams = [f"{entity_type_of(Stock).name}/{number}" for number in range(events // EVENTS_EACH)]
     for sequence in range(EVENTS_EACH):
         batch: list[Append] = []
         for stream in chosen.sample(streams, len(streams)):
@@ -106,9 +106,11 @@ async def _writers(journal: Path) -> dict[str, Any]:
         alone = [await commands(entities)]
         process, reports = _start_archiver(journal)
         try:
-            started = asyncio.ensure_future(asyncio.to_thread(reports.recv))
-            while not started.done():
-                await commands(entities)
+            deleting = asyncio.ensure_future(asyncio.to_thread(reports.recv))
+            while not deleting.done():
+                # Without appends, the archiver would not pause, and would finish too early.
+                await entities[0].reserve(1)
+                await asyncio.sleep(0.05)
             beside = [await commands(entities) for _ in range(2)]
             overlapped = not reports.poll()
         finally:

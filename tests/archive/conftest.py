@@ -34,5 +34,4 @@ def small_segments(monkeypatch):
     monkeypatch.setattr("actorkit.journal.archive.archiver._SEGMENT_MAX_RECORDS", 7)
     monkeypatch.setattr("actorkit.journal.archive.archiver._PURGE_ROWS", 3)
     monkeypatch.setattr("actorkit.journal.archive.archiver._PURGE_GROWTH_MAX", 2)
-    monkeypatch.setattr("actorkit.journal.archive.archiver._REST_FACTOR", 0)
     monkeypatch.setattr("actorkit.journal.archive.segments._BLOCK_BYTES", 200)

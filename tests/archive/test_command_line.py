@@ -88,10 +88,10 @@ from tests.archive.kit import archive
 archiver._SEGMENT_MAX_RECORDS, archiver._PURGE_ROWS, archiver._PURGE_GROWTH_MAX = 7, 3, 1
 write, writes = archiver._Archiver._write, itertools.count(1)
 
-async def write_or_die(self, what):
+async def write_or_die(self, *arguments):
     if next(writes) == int(sys.argv[3]):
         os.kill(os.getpid(), signal.SIGKILL)
-    return await write(self, what)
+    return await write(self, *arguments)
 
 archiver._Archiver._write = write_or_die
 asyncio.run(archive(sys.argv[1], sys.argv[2]))

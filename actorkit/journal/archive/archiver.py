@@ -46,14 +46,14 @@ _SEGMENT_MAX_RECORDS: Final = 8_192
 _SEGMENT_MAX_BYTES: Final = 8 << 20
 _PAGE_FIRST: Final = 32
 _PAGE_MAX: Final = 1_024
-_PURGE_ROWS: Final = 500
-_PURGE_GROWTH_MAX: Final = 64
-_PURGE_BUSY_S: Final = 0.025
+_PURGE_ROWS: Final = 1_000
+_PURGE_GROWTH_MAX: Final = 32
 _PURGE_IDLE_S: Final = 0.25
-"""Deletions grow from ``_PURGE_ROWS`` rows until they take this long, while nodes append and while they do not."""
+"""While no node appends, deletions grow from ``_PURGE_ROWS`` rows until they take this long."""
 _SHARDS_AT_ONCE: Final = 4
-_REST_FACTOR: Final = 6
-"""While nodes append, the archiver rests this many times as long as each of its writes took."""
+_REST_ROW_S: Final = 120e-6
+"""While nodes append, the archiver rests this long for each row that it writes, about six times what the row costs.
+The duration of a write is no measure, because most of it is spent waiting behind the nodes."""
 _BUSY_CHECK_S: Final = 0.25
 _CONFLICTS_MAX: Final = 10
 _SEGMENTS_AT_ONCE: Final = 1_000
@@ -270,7 +270,8 @@ class _Archiver:
         if not await asyncio.to_thread(_holds, stored, records):
             raise self._files.damaged(segment.name)
         await self._mark()
-        await self._write(lambda: self._index.add(self._files.location, segment, entries, records[-1].time_us))
+        add = partial(self._index.add, self._files.location, segment, entries, records[-1].time_us)
+        await self._write(add, len(entries))
         if await self._index.segments(segment.shard, after=first - 1, limit=1) == [segment]:
             self.result.records += len(records)
             self.result.segments += 1
@@ -285,27 +286,35 @@ class _Archiver:
 
     async def _purge(self) -> None:
         after, deleted, growth = 0, 0, 1
-        while purged := await self._write(partial(self._index.purge, after=after, limit=growth * _PURGE_ROWS)):
+        while True:
+            limit = _PURGE_ROWS if await self._nodes_append() else growth * _PURGE_ROWS
+            purged = await self._write(partial(self._index.purge, after=after, limit=limit), limit)
+            if purged is None:
+                break
             after, deleted = purged[0], deleted + purged[1]
             self._report("deleted", deleted, self._done)
             # The first rows may be quick only because they all stay.
-            wanted = growth * (_PURGE_BUSY_S if self._is_busy else _PURGE_IDLE_S) / max(self._write_s, 1e-6)
+            wanted = limit / _PURGE_ROWS * _PURGE_IDLE_S / max(self._write_s, 1e-6)
             growth = max(1, min(int(wanted), 2 * growth if purged[1] else growth, _PURGE_GROWTH_MAX))
         self._report("deleted", deleted, deleted)
 
-    async def _write(self, write: Callable[[], Awaitable[_T]]) -> _T:
+    async def _write(self, write: Callable[[], Awaitable[_T]], rows: int) -> _T:
         """Runs one write at a time, and leaves most of the database's time to the nodes if they are appending."""
         loop = asyncio.get_running_loop()
         async with self._writing:
-            if loop.time() - self._checked_s > _BUSY_CHECK_S:
-                heads = sum(shard.head for shard in await self._store.status())
-                self._heads, self._checked_s, self._is_busy = heads, loop.time(), heads != self._heads
             began_s = loop.time()
             result = await write()
             self._write_s = loop.time() - began_s
-            if self._is_busy:
-                await asyncio.sleep(min(_REST_FACTOR * self._write_s, 1.0))
+            if await self._nodes_append():
+                await asyncio.sleep(min(rows * _REST_ROW_S, 1.0))
             return result
+
+    async def _nodes_append(self) -> bool:
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._checked_s > _BUSY_CHECK_S:
+            heads = sum(shard.head for shard in await self._store.status())
+            self._heads, self._checked_s, self._is_busy = heads, now_s, heads != self._heads
+        return self._is_busy
 
     def _report(self, task: str, done: int, total: int) -> None:
         if self._progress is not None and done:
