@@ -12,7 +12,7 @@ from types import ModuleType
 
 import actorkit
 from actorkit.persistence.commands import Method
-from docs._ext.library import prose, table
+from docs._ext.library import prose, summary, table
 from tests.compatibility.inventory import PUBLIC_MODULES
 
 
@@ -22,12 +22,8 @@ def _modules() -> list[ModuleType]:
         return [importlib.import_module(name) for name in sorted(PUBLIC_MODULES)]
 
 
-def _summary(module: ModuleType) -> str:
-    return (inspect.getdoc(module) or "").partition("\n\n")[0]
-
-
 def markdown() -> str:
-    rows = [(f"[`{each.__name__}`](api/{each.__name__}.rst)", prose(_summary(each))) for each in _modules()]
+    rows = [(f"[`{each.__name__}`](api/{each.__name__}.rst)", prose(summary(each))) for each in _modules()]
     rows.append(("[Returned objects](api/returned.rst)", "Objects that you get from the API and never import."))
     return table(("Module", "Contents"), rows) + "\n\n```{toctree}\n:hidden:\n:glob:\n\napi/*\n```"
 
@@ -85,11 +81,13 @@ def write_pages(directory: Path) -> None:
     for module in _modules():
         title = module.__name__
         entries = (_entry(module, name, documented) for name in sorted(module.__all__, key=str.casefold))
-        head = f"{title}\n{'=' * len(title)}\n\n.. py:module:: {title}\n\n{_summary(module)}\n"
+        head = f"{title}\n{'=' * len(title)}\n\n.. py:module:: {title}\n\n{summary(module)}\n"
         pages[directory / f"{title}.rst"] = "\n".join((head, *entries))
     pages[directory / "returned.rst"] = _returned_page(documented)
     for stale in set(directory.glob("*.rst")) - pages.keys():
         stale.unlink()
-    for path, text in pages.items():
+    for path, page in pages.items():
+        # Listing every member in the table of contents would double the time of a build.
+        text = f":tocdepth: 2\n\n{page}"
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.write_text(text, encoding="utf-8")

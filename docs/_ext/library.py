@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import inspect
 import pkgutil
 import re
 from collections.abc import Iterable, Sequence
@@ -25,6 +26,11 @@ def modules() -> list[ModuleType]:
                     yield from below(module)
 
     return list(below(actorkit))
+
+
+def summary(documented: object) -> str:
+    """The first paragraph of a docstring."""
+    return (inspect.getdoc(documented) or "").partition("\n\n")[0].removesuffix("::")
 
 
 def prose(text: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from actorkit import SystemSettings
-from docs._ext.library import modules, prose, table
+from docs._ext.library import modules, prose, summary, table
 
 
 def _is_settings(cls: object) -> bool:
@@ -48,6 +48,8 @@ def shown(name: str, value: object) -> str:
 
 
 def _sections(cls: type, path: str, seen: set[type]) -> Iterator[str]:
+    if cls in seen:
+        return
     seen.add(cls)
     rows, nested = [], []
     for name, written, text in _fields(cls):
@@ -60,7 +62,7 @@ def _sections(cls: type, path: str, seen: set[type]) -> Iterator[str]:
         rows.append((f"`{name}`", shown(name, default) if written else "required", text))
     module = "actorkit" if cls is SystemSettings else cls.__module__
     place = f" It is the value of `{path}`." if path else ""
-    yield f"## {cls.__name__}\n\n{prose(cls.__doc__ or '')}\n\nImport it from `{module}`.{place}"
+    yield f"## {cls.__name__}\n\n{prose(summary(cls))}\n\nImport it from `{module}`.{place}"
     yield table(("Setting", "Default", "Meaning"), rows)
     for each, its_path in nested:
         yield from _sections(each, its_path, seen)
@@ -71,6 +73,6 @@ def markdown() -> str:
     parts = list(_sections(SystemSettings, "", seen))
     for module in modules():
         for cls in list(vars(module).values()):
-            if _is_settings(cls) and cls.__module__ == module.__name__ and cls not in seen:
+            if _is_settings(cls) and cls.__module__ == module.__name__:
                 parts += _sections(cls, "", seen)
     return "\n\n".join(parts)

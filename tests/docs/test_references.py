@@ -92,7 +92,9 @@ def test_every_command_and_option_that_a_page_uses_exists():
         for word in words[1:]:
             if f"{command} {word}" in options:
                 command = f"{command} {word}"
-        assert command != "actorkit" or not words[1][0].islower(), (page, words)
+        rest = words[len(command.split()) :]
+        if any(name.startswith(f"{command} ") for name in options) and words[: len(command.split())] == command.split():
+            assert not (rest and rest[0][0].islower()), (page, words)
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)
 
 
