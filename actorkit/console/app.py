@@ -15,7 +15,7 @@ import structlog
 from aiohttp import web
 
 from actorkit.console.access import Session, Signer, is_cross_site
-from actorkit.console.page import Page, PageError, redirect
+from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.pages import ROUTES
 from actorkit.console.rendering import ROOT
 from actorkit.console.source import Host, Source
@@ -54,7 +54,7 @@ class Console:
         self._source = Source(host)
         self._token = operator_token(host.store.secret)
         self._signer = Signer(self._token)
-        self._routes = {(route.method, ROOT + route.path): route for route in ROUTES}
+        self._routes: dict[tuple[str, str], Route] = {(route.method, ROOT + route.path): route for route in ROUTES}
         folder = files("actorkit.console") / "static"
         self._static = {f"{ROOT}/static/{name}": ((folder / name).read_bytes(), kind) for name, kind in _STATIC.items()}
         self._free = asyncio.Semaphore(_AT_ONCE)
@@ -78,7 +78,7 @@ class Console:
 
     async def _page(self, request: web.Request) -> web.Response:
         if is_token(request.headers.get("Authorization", ""), self._token):
-            session = _BEARER
+            session: Session | None = _BEARER
         else:
             session = self._signer.session_of(request.cookies.get(self._signer.cookie_name, ""), time.time())
         page = Page(request, self._source, self._signer, session, session is not None or _is_local(request), {})

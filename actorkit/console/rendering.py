@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import cache
-from typing import Any, Final, cast
+from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 import jinja2
@@ -98,8 +98,8 @@ def templates() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    filters, names = cast("dict[str, Any]", environment.filters), cast("dict[str, Any]", environment.globals)
-    filters.update(
+    tables: Any = environment
+    tables.filters.update(
         ago=_ago,
         brief=brief,
         counted=counted,
@@ -114,5 +114,5 @@ def templates() -> jinja2.Environment:
         utc=_utc,
         whole=_whole,
     )
-    names.update(url=url, UNSET=msgspec.UNSET)
+    tables.globals.update(url=url, UNSET=msgspec.UNSET)
     return environment

@@ -136,7 +136,8 @@ class _Builder:
 
 def _key(key: Any, container: object) -> str | int:
     """A list index, or a map's key as a plain state has it."""
-    return key if type(key) is str or isinstance(container, list) else next(iter(plain({key: None})))
+    shown: str | int = key if type(key) is str or isinstance(container, list) else next(iter(plain({key: None})))
+    return shown
 
 
 def _children(container: dict[Any, Any] | list[Any] | None, keys: Sequence[str | int]) -> dict[str | int, Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
@@ -42,11 +42,11 @@ def members(value: Any) -> dict[Any, Any] | list[Any] | None:
     if isinstance(value, msgspec.Struct):
         named = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
         return {name: member for name, member in named if member is not msgspec.UNSET}
-    if not isinstance(value, dict | list | tuple):
-        value = plain(value)
-    if isinstance(value, tuple):
-        return list(cast("tuple[Any, ...]", value))
-    return cast("dict[Any, Any] | list[Any]", value) if isinstance(value, dict | list) else None
+    found: Any = value if value.__class__ in (dict, list, tuple) else plain(value)
+    if found.__class__ is tuple:
+        return list(found)
+    container: dict[Any, Any] | list[Any] | None = found if found.__class__ in (dict, list) else None
+    return container
 
 
 def size_of(state: Any) -> int:

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 import tomllib
+import urllib.request
 import venv
 import zipfile
 from importlib.metadata import distribution
@@ -93,6 +94,10 @@ def test_the_wheel_runs_the_demo_and_a_node_outside_the_checkout(tmp_path: Path)
         replay = finished([*hint, "--limit", "50"], home, installed=True)
         assert replay.returncode == 0, replay.stderr
         assert "0 differences" in replay.stdout
+        console = next(line for line in demo.stderr if "/console" in line).split()[-1]
+        for path, expected in (("/entities", b"pool"), ("/static/console.css", b".timeline")):
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(console + path) as page:
+                assert expected in page.read()
         psutil.Process(demo.pid).children()[0].terminate()
         assert f"start it again with: {actorkit} demo node --name n" in next(x for x in demo.stderr if "again" in x)
         demo.terminate()

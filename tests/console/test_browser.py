@@ -167,7 +167,7 @@ async def test_the_keyboard_finds_an_entity_and_moves_through_its_versions(bank,
     await page.get_by_role("link", name="ann", exact=True).press("Enter")
     state = page.locator("#state")
     await expect(state).to_contain_text("cents 120")
-    await expect(page.get_by_role("row", name="monthly fee")).to_contain_text("in 29 d")
+    await expect(page.get_by_role("region", name="Pending reminders")).to_contain_text("in 29 d")
     for _ in range(3):
         await page.get_by_role("slider").press("ArrowLeft")
     await expect(page).to_have_url(re.compile(r"version=1$"))

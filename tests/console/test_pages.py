@@ -5,7 +5,7 @@ import json
 import re
 import subprocess
 import sys
-from datetime import date
+from datetime import UTC, date, datetime, timedelta
 from types import SimpleNamespace
 
 import aiohttp
@@ -24,6 +24,7 @@ from actorkit.console.access import SESSION_S, Signer
 from actorkit.console.pages import ROUTES
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
+from actorkit.journal.archive import archive_journal
 from actorkit.operations.access import operator_token
 from actorkit.projection import Projections
 from actorkit.queries.run_timeline import read_run
@@ -398,6 +399,21 @@ async def test_an_empty_in_memory_journal_explains_each_empty_page():
         with actorkit.context(user=HOSTILE):
             await system.get(ConAccount, "one").deposit(5)
         assert "cents 5" in (await visitor.get(url("/entity", id="con-account/one"))).text
+
+
+async def test_archived_events_and_runs_are_shown_like_others(tmp_path):
+    async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=1, operations="127.0.0.1:0") as system:
+        await system.get(con_again, "old")(0)
+        await system.get(ConAccount, "old").deposit(3, times=30)
+        await system.get(ConAccount, "new").deposit(1)
+        visitor = Visitor(system)
+        pages = url("/entity", id="con-account/old", version=5), url("/run", id="con_again/old")
+        before = [(await visitor.get(page)).text for page in pages]
+        later = datetime.now(UTC) + timedelta(days=3)
+        await archive_journal(system.store, to=tmp_path / "cold", older_than=timedelta(days=2), now=later)
+        assert any((tmp_path / "cold").iterdir())
+        assert [(await visitor.get(page)).text for page in pages] == before
+        assert "old 30 ConDeposited" in (await visitor.get(url("/entities"))).text
 
 
 async def test_the_listings_of_the_command_line_have_json(bank):

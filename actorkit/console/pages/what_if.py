@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 from aiohttp import web
@@ -94,7 +94,7 @@ def _draft(page: Page, at: int, entity_type: EntityType, events: Sequence[Timeli
     """The edit in the form: as it was sent, or else filled with the stored event."""
     if page.text("op") not in ("change", "insert"):
         return None
-    op = "change" if page.text("op") == "change" else "insert"
+    op: Literal["change", "insert"] = "change" if page.text("op") == "change" else "insert"
     if page.request.method == "POST":
         return Edit(op, at, page.text("event"), page.text("fields"))
     stored = next((each for each in events if each.version == at and each.event in entity_type.codec.by_name), None)
