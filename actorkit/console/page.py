@@ -12,7 +12,6 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from actorkit import __version__
 from actorkit.console.access import Session, Signer
 from actorkit.console.rendering import templates, url
 from actorkit.console.source import Source
@@ -139,5 +138,5 @@ class Page:
 
     def render(self, template: str, /, status: int = 200, **values: Any) -> web.Response:
         notice = _NOTICES.get(self.text("done"), "")
-        html = templates().get_template(template).render(page=self, notice=notice, release=__version__, **values)
+        html = templates().get_template(template).render(page=self, notice=notice, **values)
         return web.Response(status=status, text=html, content_type="text/html")
