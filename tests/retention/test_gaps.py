@@ -98,6 +98,7 @@ async def test_a_projection_passes_records_that_were_removed_under_its_cursor_an
     assert await shop.project(projection) == 4
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("rows", ["record WHERE sequence = 2", "gap WHERE first = (SELECT min(first) FROM gap)"])
 async def test_a_lost_record_beside_gaps_stops_a_projection_and_fails_verify(shop, projection, rows):
@@ -112,6 +113,7 @@ async def test_a_lost_record_beside_gaps_stops_a_projection_and_fails_verify(sho
         await shop.project(projection)
 
 
+@pytest.mark.slow
 async def test_a_projection_that_rests_in_a_gap_notices_a_restore(shop):
     await shop.work("1")
     shop.back_up()
@@ -142,7 +144,8 @@ async def test_diff_and_lag_tell_removed_records_from_lost_ones(shop):
         assert [record.position async for record in lost_records(former, primary)] == [before.head + 1]
 
 
-@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_a_copy_catches_up_with_records_that_were_removed_since_it_began(shop, engine, request, monkeypatch):
     url = f"sqlite:///{shop.directory}/copy.db"
     if engine == "postgresql":
@@ -172,6 +175,7 @@ async def test_a_copy_catches_up_with_records_that_were_removed_since_it_began(s
         assert await faults_of(system.store) == []
 
 
+@pytest.mark.slow
 async def test_operators_can_read_a_run_whose_earlier_histories_are_removed(shop):
     stream = f"{loop.name}/l"
     async with shop.node() as system:

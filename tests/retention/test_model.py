@@ -275,7 +275,8 @@ def server(engine, request, monkeypatch):
     return request.getfixturevalue("postgres") if engine == "postgresql" else None
 
 
-@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
     machine = Machine(server)
     steps = [

@@ -312,6 +312,7 @@ async def brief(run: Run) -> int:
     return await run.get(Notebook, run.id).note("once")
 
 
+@pytest.mark.slow
 async def test_a_cluster_removes_every_run_through_a_crash(simulated_cluster):
     cluster = await simulated_cluster(Notebook, nodes=3)
     for name in map(str, range(12)):

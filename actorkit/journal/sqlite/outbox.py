@@ -90,8 +90,8 @@ class Owed:
             for reminder in append.reminders:
                 wanted.setdefault((0, stream, reminder[0]), _NONE)
             if append.origin is not None and append.origin.deletes:
-                stored = self._db.execute("SELECT name FROM owed WHERE lane = 0 AND stream = ?", (stream,))
-                self._reminders[stream] = {reminder for (reminder,) in stored}
+                pending = self._db.execute("SELECT name FROM owed WHERE lane = 0 AND stream = ?", (stream,))
+                self._reminders[stream] = {reminder for (reminder,) in pending}
                 wanted |= {key: _NONE for each in self._reminders[stream] if (key := (0, stream, each)) not in wanted}
             for sending in append.sends:
                 wanted.setdefault((1, stream, sending.target), _NONE)

@@ -1,0 +1,46 @@
+"""Deletion on a PostgreSQL journal that release 7f5fd7a created, by a role that does not own the tables."""
+
+import asyncpg
+import pytest
+
+from actorkit import ActorSystem, HandlerFailed
+from actorkit.journal.postgres import PostgresJournal
+from tests.compatibility.history import unpack_release
+from tests.compatibility.test_features import OLD_NODE, old
+from tests.retention.kit import Notebook, faults_of
+from tests.retention.test_deletion import OFTEN
+
+
+@pytest.mark.slow
+async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_grant(postgres, tmp_path):
+    role = postgres.new_schema()
+    url = f"{postgres.url}&schema={role}"
+    async with old(unpack_release("7f5fd7a", tmp_path), OLD_NODE, url) as node:
+        assert node.ready, node.said
+        node.stdin.close()
+        await node.wait()
+    owner = await asyncpg.connect(postgres.url)
+    try:
+        await owner.execute(
+            f"CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA {role} TO {role};"
+            f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {role} TO {role}"
+        )
+    finally:
+        await owner.close()
+
+    async with ActorSystem(url.replace("user=postgres", f"user={role}"), entities=[Notebook], settings=OFTEN) as system:
+        notebook = system.get(Notebook, "n")
+        await notebook.note("x", 30)
+        # A replay of several pages looks for an origin, whose table is missing.
+        assert len((await system.state_at(Notebook, "n", version=29)).state.texts) == 29
+        with pytest.raises(HandlerFailed, match="journal upgrade"):
+            await notebook.close()
+        assert len(await notebook.read()) == 30
+
+        store = PostgresJournal(url)
+        await store.open(None)
+        await store.upgrade()
+        await store.close()
+        await notebook.close()
+        assert await notebook.read() == []
+        assert await faults_of(system.store) == []
