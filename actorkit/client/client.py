@@ -24,6 +24,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.persistence.origins import Deleted
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.execution import Follower
@@ -175,7 +176,7 @@ class Client:
 
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
-    ) -> Generator[EventEnvelope[E], None, None]:
+    ) -> Generator[EventEnvelope[E | Deleted], None, None]:
         """Follows the events of an entity, like `ActorSystem.events`. `timeout_s` is the longest wait for each one."""
         return self.each(self._target.stream(lambda system: system.events(cls, id, after=after)), timeout_s=timeout_s)
 
