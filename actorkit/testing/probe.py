@@ -51,14 +51,11 @@ class Probe(Actor[Any]):
         return probe
 
     def answers(self, wanted: type[Any] | Any, *, with_: Any) -> Self:
-        """Scripts the reply to `ask`. The newest matching rule wins. Without one, the reply is `None`.
+        """Scripts the reply to `ask`, and returns the probe. The newest matching rule wins. The default reply is
+        `None`.
 
-        Args:
-            wanted: A message class, or a value that the message must equal.
-            with_: The reply, an exception to raise, or a function that computes the reply from the message.
-
-        Returns:
-            The probe, for chaining.
+        `wanted` is a message class, or a value that the message must equal. `with_` is the reply, an exception to
+        raise, or a function that computes the reply from the message.
         """
         self._scripts.insert(0, (wanted, with_))
         return self
