@@ -15,12 +15,14 @@ from typing import Any
 import click
 
 import actorkit
-from actorkit import ActorSystem, Limit, Rule, Run, Workflow, logs, step, workflow
+from actorkit import ActorSystem, Limit, Rule, Run, SystemSettings, Workflow, logs, step, workflow
+from actorkit.persistence.settings import PersistenceSettings
 from bench.measure import interleaved, resident_mib, result, scratch
 
 SIZE = 100_000
 AT_ONCE = 200
 MEMORY_BOUND_MB = 100
+PATIENT = SystemSettings(persistence=PersistenceSettings(deadline_default_s=60))
 
 wide = Limit("wide", total=Rule(at_once=100_000), each_key=Rule(at_once=100_000))
 narrow = Limit("narrow", total=Rule(at_once=100))
@@ -56,7 +58,7 @@ async def blocked(run: Run, key: str) -> None:
 
 
 async def _memory(directory: Path, size: int) -> dict[str, Any]:
-    async with ActorSystem(f"sqlite:///{directory}/waiting.db") as system:
+    async with ActorSystem(f"sqlite:///{directory}/waiting.db", settings=PATIENT) as system:
 
         async def start(first: int) -> None:
             for number in range(first, size, AT_ONCE):

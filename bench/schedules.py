@@ -46,7 +46,7 @@ async def _set(system: ActorSystem, size: int, groups: range, first_tick: dateti
 
     async def caller(first: int) -> None:
         for number in numbers[first::AT_ONCE]:
-            await system.get(Schedule, f"customer-{number}").set(plans[number % GROUPS])
+            await system.get(Schedule, f"customer-{number}").set.options(deadline_s=60)(plans[number % GROUPS])
 
     await asyncio.gather(*map(caller, range(AT_ONCE)))
     return len(numbers)

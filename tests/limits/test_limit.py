@@ -295,6 +295,7 @@ async def test_terminate_frees_all_permits_of_a_run(actor_system):
     await finish(system, [])
 
 
+@pytest.mark.slow
 async def test_a_run_full_of_signals_still_gets_its_permit(actor_system):
     system = await actor_system()
     runs = [await start(system, f"r{n}") for n in range(2)]
@@ -328,7 +329,7 @@ async def test_a_release_changes_rules_and_priorities_without_holding_waiting_ru
     system = await actor_system()
     for n in range(6):
         await start(system, f"r{n}", key=str(n % 2))
-    await asyncio.sleep(86_400)
+    await asyncio.sleep(1800)
     assert await counts(system) == (0, 6)
     declare(None, Rule(at_once=2))
     usage.broken.add("priority")

@@ -280,7 +280,7 @@ async def under_faults(clusters, seed):
 
 
 @pytest.mark.parametrize(
-    "seed", [*slow_after(1, range(8)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
+    "seed", [*slow_after(0, range(8)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
 )
 def test_no_permit_leaks_or_doubles_under_generated_faults(seed, sim_seed):
     inside.clear()

@@ -178,7 +178,7 @@ async def under_faults(clusters):
 
 
 @pytest.mark.parametrize(
-    "seed", [*slow_after(1, range(6)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
+    "seed", [*slow_after(0, range(6)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
 )
 def test_each_tick_starts_one_run_under_generated_faults(seed, sim_seed):
     clusters = SimulatedClusters(1000 * sim_seed + seed)

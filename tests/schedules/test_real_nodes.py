@@ -57,7 +57,8 @@ async def cli(url, command, *arguments, status=0):
     environment = {"ACTORKIT_JOURNAL": url, "COLUMNS": "200"}
     done = await asyncio.to_thread(CliRunner().invoke, main, [command, *arguments], env=environment)
     assert done.exit_code == status, done.output
-    return done.output
+    # The node in this process logs to stderr meanwhile.
+    return done.stderr if status else done.stdout
 
 
 async def limit_has(system, holding, waiting):
