@@ -29,3 +29,4 @@ html_title = f"actorkit {release}"
 html_show_copyright = False
 html_copy_source = False
 html_domain_indices = False
+html_search_scorer = str(Path(__file__).parent / "_ext" / "scorer.js")

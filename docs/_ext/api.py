@@ -87,7 +87,7 @@ def write_pages(directory: Path) -> None:
     for stale in set(directory.glob("*.rst")) - pages.keys():
         stale.unlink()
     for path, page in pages.items():
-        # Listing every member in the table of contents would double the time of a build.
+        # Listing every member in the table of contents would slow down the sidebar of every page.
         text = f":tocdepth: 2\n\n{page}"
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.write_text(text, encoding="utf-8")
