@@ -118,6 +118,8 @@ async def follow(system: System, tenant: Id, conversation: Id, last_event_id: La
                         yield _event("answer", {"turn": turn, "text": answer}, each.version)
                     case Abandoned(turn):
                         yield _event("abandoned", {"turn": turn}, each.version)
+                    case _:
+                        pass  # actorkit.Deleted; a conversation never deletes itself
         except VersionNotReached:
             yield _event("failed", {"status": 400, "detail": "This conversation has no such Last-Event-ID."})
 
