@@ -10,7 +10,7 @@ from bisect import bisect_right
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any, BinaryIO, Final, cast
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
@@ -27,7 +27,7 @@ from actorkit.persistence.known_forms import modules_of, read_forms
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.execution import Execution, Failed, Unfit
-from actorkit.workflow.history import Situation
+from actorkit.workflow.history import RunHistory, Situation
 from actorkit.workflow.reading import HistoryReader, prepare, replay
 from actorkit.workflow.records import Began
 from actorkit.workflow.texts import located_error_text, storable
@@ -185,8 +185,8 @@ class _Worker:
 
 
 def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:
-    found = getattr(entity_type.cls, "workflow", None)
-    return cast("Workflow[Any, Any]", found) if isinstance(found, Workflow) else None
+    workflow: Workflow[Any, Any] | None = getattr(entity_type.cls, "workflow", None)
+    return workflow if issubclass(entity_type.cls, RunHistory) else None
 
 
 def _as_json(fields: dict[str, Any]) -> bytes:

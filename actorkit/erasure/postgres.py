@@ -17,6 +17,7 @@ from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["PostgresDatabase"]
 
+_UNUSABLE: Final[tuple[type[Exception], ...]] = (JournalUnavailable, *FAILURES)
 _SETTINGS: Final = PostgresSettings()
 _CREATION_LOCK: Final = 0x7661756C74
 _SET_UP: Final = """
@@ -67,7 +68,7 @@ class PostgresDatabase:
                 pool.drop(session)
                 raise
             pool.give_back(session)
-        except (JournalUnavailable, *FAILURES) as error:
+        except _UNUSABLE as error:
             pool.drop_idle()
             # The first line only, and no chain: the details of PostgreSQL's errors can quote a key.
             cause = str(error).partition("\n")[0] or "it did not answer in time"
