@@ -66,13 +66,15 @@ def _filled(url: str, size: int) -> int:
 async def _measure(url: str, size: int, due: int) -> list[dict[str, Any]]:
     before_mib = resident_mib()
     async with ActorSystem(url), asyncio.timeout(120):
+        begun_s = time.process_time()
         while len(late_s) < due:
             await asyncio.sleep(0.1)
+        cpu_ms = (time.process_time() - begun_s) * 1e3 / due
         added_mb = (resident_mib() - before_mib) * 2**20 / 1e6
     late = f"the latest tick of {size:,} schedules, {due // MEASURED_GROUPS:,} of them due at once"
     memory = f"memory of a node with {size:,} schedules"
     return [
-        result(late, "s", [max(late_s)], [LATE_BOUND_S], target=1.0, at_most=True),
+        result(late, "s", [max(late_s)], [LATE_BOUND_S], target=1.0, at_most=True, node_cpu_per_tick_ms=cpu_ms),
         result(memory, "MB", [added_mb], [MEMORY_BOUND_MB], target=1.0, at_most=True),
     ]
 

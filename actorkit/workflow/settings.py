@@ -17,7 +17,7 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     journal. Runs that only wait for a signal, a distant time or other runs do not count.
     """
 
-    waiting_in_memory_max: int = 10_000
+    waiting_in_memory_max: int = 2_000
     """Waiting runs whose entity stays in memory until `ShardingSettings.passivate_after_s`, at about 2 KiB each. Beyond
     that, the longest waiting ones are passivated at once, and waking them takes one more read."""
 
