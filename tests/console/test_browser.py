@@ -1,4 +1,4 @@
-"""Drives every page and action in Chromium, on three nodes of which one dies."""
+"""Drives every page and action in Chromium, on three nodes of which one dies. The last two tests stop nodes."""
 
 import json
 import os
@@ -353,6 +353,10 @@ async def test_the_cluster_page_follows_a_death_and_a_drain(bank, page):
 
 async def test_a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster(bank):
     system, node = bank.system, bank.nodes["n1"]
+    for other in (bank.nodes[name].process for name in ("n2", "n3")):
+        if other.returncode is None:
+            other.terminate()
+            await other.wait()
     await system.get(con_queue, "last").start("tenant")
     tables = f"sqlite:///{bank.directory}/tables.db"
     command = "-m", "_actorkit_main", "console", "--journal", bank.journal, "--database", tables

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import unquote
@@ -18,6 +19,7 @@ from actorkit.queries import run_actions
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import newest_runs
 from actorkit.workflow.records import Phase
+from actorkit.workflow.runner import Runner
 
 __all__ = ["ROUTES"]
 
@@ -91,7 +93,7 @@ async def perform(page: Page) -> web.Response:
     if not 0 < len(pids) <= _RUNS_MAX:
         raise PageError(400, "No run is selected", f"Go back and select 1 to {_RUNS_MAX:,} runs.")
     try:
-        act, details = _action(page, action, pids[0])
+        act, details = _action(page, action, pids)
     except ConfigurationError as error:
         raise PageError(400, "Nothing was changed", f"{error} Go back to correct the form.") from None
     async with page.source.host.client() as client:
@@ -109,7 +111,7 @@ def _kind(page: Page) -> tuple[str, Kind]:
     return action, _KINDS[action]
 
 
-def _action(page: Page, action: str, first: PersistenceId) -> tuple[run_actions.Action, dict[str, object]]:
+def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run_actions.Action, dict[str, object]]:
     """The action with the form's arguments, and those of them that are logged."""
     if action == "terminate":
         return partial(run_actions.terminate, reason=page.text("reason")), {"reason": page.text("reason")}
@@ -122,11 +124,22 @@ def _action(page: Page, action: str, first: PersistenceId) -> tuple[run_actions.
             digest = bytes.fromhex(about)
         except ValueError:
             raise ConfigurationError("A signal's name is the name of its class, without spaces.") from None
-        runs = page.source.host.entity_type(first.type)
-        workflow = None if runs is None else getattr(runs.cls, "workflow", None)
-        value = run_actions.encode_signal(name, page.text("value"), workflow=workflow)
-        return partial(run_actions.signal, name=name, value=value, about=digest), {"signal": name}
+        # Two workflows may each have their own class of this name.
+        values = {
+            type: run_actions.encode_signal(name, page.text("value"), workflow=_workflow(page, type))
+            for type in {pid.type for pid in pids}
+        }
+
+        def send(runner: Runner, pid: PersistenceId) -> Awaitable[Sequence[str]]:
+            return run_actions.signal(runner, pid, name=name, value=values[pid.type], about=digest)
+
+        return send, {"signal": name}
     return (run_actions.retry if action == "retry" else run_actions.cancel), {}
+
+
+def _workflow(page: Page, name: str) -> object:
+    runs = page.source.host.entity_type(name)
+    return None if runs is None else getattr(runs.cls, "workflow", None)
 
 
 ROUTES: Final = [Route("GET", "/runs/action", preview), Route("POST", "/runs/action", perform, "act")]
