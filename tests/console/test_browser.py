@@ -1,4 +1,7 @@
-"""Drives every page and action in Chromium, on three nodes of which one dies. The last two tests stop nodes."""
+"""Drives every page and action in Chromium, on three nodes of which one dies.
+
+The steps share one cluster and change it, so they are one test: parallel workers would reorder separate tests.
+"""
 
 import json
 import os
@@ -6,7 +9,6 @@ import re
 from types import SimpleNamespace
 
 import pytest
-import pytest_asyncio
 from playwright.async_api import expect
 
 from actorkit import ActorSystem
@@ -16,7 +18,7 @@ from actorkit.operations.access import operator_token
 from tests.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_order, con_queue
 from tests.console.kit import LAPTOP, PHONE, chromium, fill, open_page, process, reaches, screenshots, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SHOWN = printable(HOSTILE)
 ACCOUNT, ORDER, BUGGY = (f"{type}/{HOSTILE}" for type in ("con-account", "con_order", "con_buggy"))
@@ -74,7 +76,7 @@ LAYOUT_FAULTS = """() => {
 }"""
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
+@pytest.fixture
 async def bank(tmp_path_factory):
     """Three nodes with the sample data, a client, and a page that is signed in at the first node."""
     directory = tmp_path_factory.mktemp("bank")
@@ -114,13 +116,6 @@ async def bank(tmp_path_factory):
         )
 
 
-@pytest.fixture
-def page(bank):
-    yield bank.page
-    faults, bank.faults[:] = list(bank.faults), []
-    assert faults == []
-
-
 async def sign_in(page, token):
     await page.get_by_label("Your name").fill("Zoë")
     await page.get_by_label("Token").fill(token)
@@ -141,7 +136,7 @@ def logged_actions(node):
     return [(line["who"], line["action"], line["targets"]) for line in lines if line["event"] == "console.action"]
 
 
-async def test_every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone(bank, page):
+async def every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone(bank, page):
     directory = screenshots(bank.directory / "screenshots")
     await bank.go(PAGES["dead-letters"])
     await reload_until(page, page.get_by_text("Traceback", exact=True))
@@ -159,7 +154,7 @@ async def test_every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone(
     assert faults == []
 
 
-async def test_the_keyboard_finds_an_entity_and_moves_through_its_versions(bank, page):
+async def the_keyboard_finds_an_entity_and_moves_through_its_versions(bank, page):
     await bank.go(url())
     await page.keyboard.press("/")
     await page.keyboard.type("ann")
@@ -184,7 +179,7 @@ async def test_the_keyboard_finds_an_entity_and_moves_through_its_versions(bank,
     await expect(state).to_contain_text("Before the first event")
 
 
-async def test_the_theme_switch_is_remembered(bank, page):
+async def the_theme_switch_is_remembered(bank, page):
     await bank.go(url())
     await page.get_by_role("button", name="Switch between light and dark").click()
     await page.reload()
@@ -193,7 +188,7 @@ async def test_the_theme_switch_is_remembered(bank, page):
     await expect(page.locator("html")).to_have_css("color-scheme", "light")
 
 
-async def test_what_if_edits_a_copy_of_an_entity_with_a_hostile_id(bank, page):
+async def what_if_edits_a_copy_of_an_entity_with_a_hostile_id(bank, page):
     await bank.go(url("/entities", type="con-account"))
     await page.get_by_role("link", name="<img").click()
     await page.get_by_role("link", name="What if…").click()
@@ -218,7 +213,7 @@ async def test_what_if_edits_a_copy_of_an_entity_with_a_hostile_id(bank, page):
     assert await bank.system.get(ConAccount, HOSTILE).deposit(0, times=0) == 13
 
 
-async def test_a_request_is_traced_from_the_search_box(bank, page):
+async def a_request_is_traced_from_the_search_box(bank, page):
     await bank.go(url())
     await page.get_by_role("searchbox").fill("req-1")
     await page.keyboard.press("Enter")
@@ -227,7 +222,7 @@ async def test_a_request_is_traced_from_the_search_box(bank, page):
     await expect(page.locator("#causes")).to_contain_text("con-account/ann pay")
 
 
-async def test_one_run_is_signalled_cancelled_terminated_and_rewound(bank, page):
+async def one_run_is_signalled_cancelled_terminated_and_rewound(bank, page):
     system = bank.system
 
     async def open_form(run, action):
@@ -264,7 +259,7 @@ async def test_one_run_is_signalled_cancelled_terminated_and_rewound(bank, page)
     assert ("Zoë", "run.terminate", ["con_order/o-2"]) in logged_actions(bank.nodes["n1"])
 
 
-async def test_a_bulk_action_touches_only_the_runs_that_it_showed(bank, page):
+async def a_bulk_action_touches_only_the_runs_that_it_showed(bank, page):
     system, fix = bank.system, bank.directory / "fix"
     await bank.go(url("/runs"))
     await page.get_by_role("combobox", name="Workflow").select_option("con_buggy")
@@ -298,7 +293,7 @@ async def test_a_bulk_action_touches_only_the_runs_that_it_showed(bank, page):
     assert [await system.get(con_queue, id).result() for id in ("q-1", "q-2")] == ["next", "next"]
 
 
-async def test_dead_letters_are_retried_and_dropped(bank, page):
+async def dead_letters_are_retried_and_dropped(bank, page):
     poor = bank.system.get(ConAccount, "poor")
     await poor.deposit(8)
     await bank.go(url("/dead-letters"))
@@ -318,7 +313,7 @@ async def test_dead_letters_are_retried_and_dropped(bank, page):
     await reload_until(page, events.get_by_text("No events wait"))
 
 
-async def test_a_projection_and_a_schedule_are_paused_and_resumed(bank, page):
+async def a_projection_and_a_schedule_are_paused_and_resumed(bank, page):
     await bank.go(url("/projections"))
     await page.get_by_role("button", name="Pause con_totals").click()
     await expect(page.get_by_role("row", name="con_totals")).to_contain_text("paused")
@@ -335,7 +330,7 @@ async def test_a_projection_and_a_schedule_are_paused_and_resumed(bank, page):
     await reload_until(page, row.get_by_text("done"))
 
 
-async def test_the_cluster_page_follows_a_death_and_a_drain(bank, page):
+async def the_cluster_page_follows_a_death_and_a_drain(bank, page):
     await bank.go(url())
     await expect(page.get_by_role("img", name="Command latency")).to_be_visible()
     await page.get_by_role("link", name="Cluster").click()
@@ -351,12 +346,8 @@ async def test_the_cluster_page_follows_a_death_and_a_drain(bank, page):
     assert ("Zoë", "node.drain", ["n2"]) in logged_actions(bank.nodes["n1"])
 
 
-async def test_a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster(bank):
+async def a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster(bank, _):
     system, node = bank.system, bank.nodes["n1"]
-    for other in (bank.nodes[name].process for name in ("n2", "n3")):
-        if other.returncode is None:
-            other.terminate()
-            await other.wait()
     await system.get(con_queue, "last").start("tenant")
     tables = f"sqlite:///{bank.directory}/tables.db"
     command = "-m", "_actorkit_main", "console", "--journal", bank.journal, "--database", tables
@@ -385,3 +376,21 @@ async def test_a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster
         assert await console.process.wait() == 0
         await expect(page.locator("#offline")).to_contain_text("does not answer")
         assert [fault for fault in faults if fault != f"{console.origin}/"] == []
+
+
+async def test_every_page_and_action_on_three_nodes(bank):
+    for step in (
+        every_page_is_readable_in_light_and_dark_on_a_laptop_and_a_phone,
+        the_keyboard_finds_an_entity_and_moves_through_its_versions,
+        the_theme_switch_is_remembered,
+        what_if_edits_a_copy_of_an_entity_with_a_hostile_id,
+        a_request_is_traced_from_the_search_box,
+        one_run_is_signalled_cancelled_terminated_and_rewound,
+        a_bulk_action_touches_only_the_runs_that_it_showed,
+        dead_letters_are_retried_and_dropped,
+        a_projection_and_a_schedule_are_paused_and_resumed,
+        the_cluster_page_follows_a_death_and_a_drain,
+        a_console_of_its_own_acts_through_a_node_and_outlives_the_cluster,
+    ):
+        await step(bank, bank.page)
+        assert bank.faults == [], step.__name__

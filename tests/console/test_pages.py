@@ -149,7 +149,7 @@ async def test_links_lead_to_pages_on_which_hostile_text_stays_text(visitor):
             answer = await visitor.get(link)
             assert answer.status in (200, 303), (link, answer.text)
             assert "script-src 'self';" in answer.headers["Content-Security-Policy"]
-            if "format=json" not in link:
+            if answer.headers.get("Content-Type", "").startswith("text/html"):
                 assert not re.search('<img src=x|onerror="|[\x00\u202e]', answer.html), link
             waiting += links(answer)
     unlinked = {url(route.path) for route in ROUTES if route.method == "GET"} - {path for path, _, _ in seen}
