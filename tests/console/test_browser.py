@@ -310,6 +310,7 @@ async def dead_letters_are_retried_and_dropped(bank, page):
     await events.get_by_role("checkbox").check()
     page.once("dialog", lambda dialog: dialog.accept())
     await events.get_by_role("button", name="Drop selected").click()
+    await expect(page.locator(".callout")).to_contain_text("were dropped")
     await reload_until(page, events.get_by_text("No events wait"))
 
 
@@ -325,8 +326,11 @@ async def a_projection_and_a_schedule_are_paused_and_resumed(bank, page):
     await row.get_by_role("button", name="Pause").click()
     await expect(row).to_contain_text("paused")
     await row.get_by_role("button", name="Resume").click()
+    await expect(row).to_contain_text("active")
+    await page.wait_for_load_state()
     page.once("dialog", lambda dialog: dialog.accept())
     await row.get_by_role("button", name="Trigger").click()
+    await expect(page.locator(".callout")).to_contain_text("An extra run was triggered")
     await reload_until(page, row.get_by_text("done"))
 
 
@@ -341,6 +345,7 @@ async def the_cluster_page_follows_a_death_and_a_drain(bank, page):
 
     await rows["n2"].get_by_role("link", name="Drain").click()
     await page.get_by_role("button", name="Drain the node").click()
+    await expect(page.locator(".callout")).to_contain_text("handing over its shards")
     assert await bank.nodes["n2"].process.wait() == 0
     await reload_until(page, rows["n1"].get_by_role("cell", name="16", exact=True).first)
     assert ("Zoë", "node.drain", ["n2"]) in logged_actions(bank.nodes["n1"])
