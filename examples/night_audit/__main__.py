@@ -11,12 +11,12 @@ from typing import Final
 
 import actorkit
 from actorkit import ActorSystem
-from actorkit.journal.browsing import browser_of
 from examples.capacity_service import bookings
 from examples.capacity_service.replay import BOOKINGS_FILE
 from examples.night_audit.hotel import Booking, Night, night_audit
 
 _WEEK: Final = [date(2016, 7, 25) + timedelta(days=day) for day in range(7)]
+_FOREVER_US: Final = 1 << 62
 _ROOMS: Final = 250
 
 
@@ -41,6 +41,11 @@ async def _book(system: ActorSystem, stays: list[bookings.Booking]) -> None:
                 await (booking.no_show() if is_no_show else booking.cancel())
 
 
+async def _has_undelivered_messages(system: ActorSystem) -> bool:
+    due = await system.store.read_due(range(system.store.shards), until_us=_FOREVER_US, limit=1, skip=())
+    return bool(due.items)
+
+
 async def main() -> None:
     stays, operations = _stays(), os.environ.get("ACTORKIT_OPERATIONS", "127.0.0.1:9180")
     last = max(stay.arrival + timedelta(days=stay.nights) for stay in stays)
@@ -49,7 +54,7 @@ async def main() -> None:
             for day in range((last - _WEEK[0]).days + 1):
                 await system.get(Night, str(_WEEK[0] + timedelta(days=day))).open(_ROOMS)
             await _book(system, stays)
-            while (await browser_of(system.store).backlog(0)).messages:
+            while await _has_undelivered_messages(system):
                 await asyncio.sleep(0.1)
             for night in _WEEK:
                 await system.get(night_audit, str(night)).start()
