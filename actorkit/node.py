@@ -642,6 +642,8 @@ class ActorSystem:
         Raises:
             ValueError: Both or neither of `version` and `time_us` were given.
             VersionNotReached: The version does not exist yet.
+            EventError: This program cannot read or apply one of the events.
+            JournalError: The journal or its archive cannot be read.
         """
         if (version is None) == (time_us is None) or (version is not None and version < 0):
             raise ValueError(

@@ -164,7 +164,7 @@ class ActorContext(ABC):
     def stash(self) -> None:
         """Sets the current message aside until `unstash_all`. The handler's return value is ignored.
 
-        The deadline of an `ask` keeps running. If it expires, the caller is told that the message was not executed, so
+        The deadline of an `ask` keeps running. If it expires, the caller learns that the message was not executed, so
         stash before you cause any effect.
 
         Raises:

@@ -1,4 +1,4 @@
-"""``actorkit entities`` and ``actorkit history``: what a journal has of entities."""
+"""``actorkit entities`` and ``actorkit history``: list entities and show their events."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def table_of(*columns: str) -> Table:
 
 
 def tables_console() -> Console:
-    """Shows cells as they are: ids and reasons may have [brackets] and :colons:, which mean something to rich."""
+    """Prints cells verbatim. Ids and reasons may have [brackets] and :colons:, which rich treats as markup."""
     return Console(markup=False, emoji=False)
 
 
@@ -70,12 +70,12 @@ def print_table(table: Table) -> None:
 
 
 def shown_time(time_us: int) -> str:
-    """Microseconds since 1970 UTC, for people; nothing for 0."""
+    """Formats microseconds since 1970 UTC; empty for 0."""
     return f"{datetime.fromtimestamp(time_us / 1e6, UTC):%Y-%m-%d %H:%M:%S}Z" if time_us else ""
 
 
 def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
-    """Opens a journal that exists already. Ends with one line where that is not possible."""
+    """Opens an existing journal. Exits with a one-line error if that fails."""
 
     async def open_and_work(store: KeptStore) -> None:
         await store.find()
@@ -119,8 +119,9 @@ def store_of(url: str) -> KeptStore:
 
 @contextmanager
 def progress_shown() -> Generator[Callable[[str, int, int], None]]:
-    """Shows bars on stderr: ``progress(what, done, total)``. None before the first: most errors come before that, and
-    are then all that is shown."""
+    """Shows bars on stderr: ``progress(what, done, total)``. Nothing is shown before the first call, so that an early
+    error stands alone.
+    """
     columns = *Progress.get_default_columns(), MofNCompleteColumn()
     bar = Progress(*columns, console=Console(stderr=True), speed_estimate_period=_ESTIMATED_BY_S)
     bars: dict[str, TaskID] = {}

@@ -60,7 +60,8 @@ class Client:
         settings: The same settings as the nodes have.
 
     Raises:
-        ConfigurationError: If `journal` is a function and `read_model`, `tls` or `settings` is given.
+        ConfigurationError: `idle_s` is not positive, or `journal` is a function and `read_model`, `tls` or `settings`
+            is given.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class Client:
             )
         elif read_model or tls is not None or settings is not None:
             raise ConfigurationError(
-                "A Client that is given a function ignores read_model, tls and settings. Pass them to the ActorSystem."
+                "A Client that is given a function takes no read_model, tls or settings. Pass them to the ActorSystem."
             )
         else:
             make = journal
@@ -103,7 +104,15 @@ class Client:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect."""
+        """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect.
+
+        Args:
+            cls: An entity class, or a function marked with `@workflow`.
+            id: The id of the entity or run.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
+        """
         if not isinstance(cls, type):
             return cls.reference(self._target, id)
         declared = entity_type_of(cls)
@@ -115,11 +124,14 @@ class Client:
 
         Args:
             call: A call on a reference from `get`, such as `pool.reserve(3)` or `run.result()`.
-            timeout_s: The longest wait. Commands and queries also have their own deadline.
+            timeout_s: The longest wait, in seconds. Commands and queries also have their own deadline.
 
         Raises:
-            TimeoutError: After `timeout_s`. The command or run continues.
-            RuntimeError: If called from a coroutine, where it would block the event loop.
+            CallError: The call was rejected or has failed, as with `await`.
+            TimeoutError: `timeout_s` has passed. A command or run that has begun continues.
+            JournalError: The client cannot open the journal.
+            ConnectionError: Another thread closed the client during the call.
+            RuntimeError: Called from a coroutine, where it would block the event loop.
         """
         if not isinstance(call, Coroutine):
             raise TypeError(f"The client needs a call, as in client(pool.reserve(3)), not a {type(call).__name__}.")
@@ -137,10 +149,17 @@ class Client:
     @overload
     def run(self, function: Callable[[ActorSystem], T], *, timeout_s: float | None = None) -> T: ...
     def run(self, function: Callable[[ActorSystem], Any], *, timeout_s: float | None = None) -> Any:
-        """Runs `function(system)` on the client's event loop, awaits its result if necessary, and returns it.
+        """Runs `function(system)` on the client's event loop.
 
-        Use it for the rest of the `ActorSystem` API, as in `client.run(lambda system: system.runs(order).page())`.
-        Raises what calling the client raises.
+        Use it for the rest of the `ActorSystem` API, as in `client.run(lambda system: system.runs(order).page())`. It
+        raises the function's exception, and the same errors as a call of the client.
+
+        Args:
+            function: Takes the client's `ActorSystem`. It must not block.
+            timeout_s: The longest wait, in seconds.
+
+        Returns:
+            The function's result, awaited if it is awaitable.
         """
 
         async def run() -> Any:
@@ -152,8 +171,14 @@ class Client:
     def each(self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T, None, None]:
         """Iterates over a stream, as in `for part in client.each(run.parts())`.
 
-        `timeout_s` is the longest wait for each item. Raises what calling the client raises. Closing the generator
-        closes the stream.
+        The iteration raises the stream's exception, and the same errors as a call of the client.
+
+        Args:
+            items: An asynchronous iterable from a reference of this client.
+            timeout_s: The longest wait for each item, in seconds.
+
+        Returns:
+            A generator of the items. Closing it closes the stream.
         """
         iterator = aiter(items)
 
@@ -177,7 +202,14 @@ class Client:
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
     ) -> Generator[EventEnvelope[E | Deleted], None, None]:
-        """Follows the events of an entity, like `ActorSystem.events`. `timeout_s` is the longest wait for each one."""
+        """Follows the events of an entity. It yields and raises the same as `ActorSystem.events`.
+
+        Args:
+            cls: The entity's class.
+            id: The entity's id.
+            after: The last version that the reader has seen. 0 starts with the first event.
+            timeout_s: The longest wait for each event, in seconds. After it, the iteration raises `TimeoutError`.
+        """
         return self.each(self._target.stream(lambda system: system.events(cls, id, after=after)), timeout_s=timeout_s)
 
     def close(self) -> None:

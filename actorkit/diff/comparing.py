@@ -40,7 +40,7 @@ _OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 
 
 class EntityDifference(msgspec.Struct, frozen=True):
-    """An entity whose state would differ, and the event after which the revisions part."""
+    """An entity whose state would differ, and the event after which the revisions first disagree."""
 
     entity: str
     version: int
@@ -59,7 +59,7 @@ class HeldRun(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct):
-    """The result. The lists have the first findings, and the counts all."""
+    """The result. The lists hold only the first findings; the counts cover all of them."""
 
     entities_compared: int = 0
     events_compared: int = 0

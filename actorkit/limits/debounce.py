@@ -120,6 +120,7 @@ class Debounce(Generic[P]):
             the run for ever.
 
     Raises:
+        TypeError: ``workflow`` is not a function marked with ``@workflow``.
         ConfigurationError: A delay is not a positive ``timedelta`` of at most ten years.
     """
 
@@ -131,15 +132,26 @@ class Debounce(Generic[P]):
         self._at_most_us = None if at_most is None else _delay_us("at_most", at_most)
 
     def __call__(self, caller: Caller, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, str]:
-        """Return the call that adds to the burst of ``key``. Await it, or pass it to ``self.send`` in an entity.
+        """Make the call that adds to a burst. Await it, or pass it to `self.send` in an entity.
 
-        ``caller`` is the ``ActorSystem``, the ``Run`` or the entity. The call returns the id that the burst's run will
-        have. Raises ``TypeError`` if the arguments do not fit the workflow, and ``InvalidId`` for an invalid key.
+        Args:
+            caller: The `ActorSystem`, the `Client`, the `Run` or the entity.
+            key: Calls with the same key form one burst.
+            *args: The workflow's arguments, without the `Run`.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            A call whose result is the id that the burst's run will have.
+
+        Raises:
+            TypeError: The arguments do not match the workflow's signature.
+            InvalidId: The key is not a string, or is too long.
         """
         name = self._workflow.name
         if not isinstance(key, str) or len(name) + len(key) > _ID_MAX_CHARS:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidId(
-                f"A debounce key of {name} is a str of at most {_ID_MAX_CHARS - len(name)} characters, not {key!r:.60}."
+                f"A debounce key of {name} must be a str of at most {_ID_MAX_CHARS - len(name)} characters, "
+                f"not {key!r:.60}."
             )
         arguments = self._workflow.beginning(*args, **kwargs).arguments
         return caller.get(Debouncer, f"{name}/{key}").poke(arguments, self._quiet_us, self._at_most_us)

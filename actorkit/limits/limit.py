@@ -62,7 +62,7 @@ class Limit:
         return self._name
 
     def __call__(self, run: Run, *, key: str = "", priority: int = 0) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that waits for a permit and holds it. A waiting run leaves memory.
+        """Return a context manager that waits for a permit and holds it. A waiting run is passivated.
 
         The permit is returned when the block has ended and the steps that were started in it have stopped.
 
@@ -92,7 +92,7 @@ class Limit:
 def _check_declaration(name: object, total: object, each_key: object) -> None:
     if not isinstance(name, str) or not 1 <= len(name) <= _NAME_MAX_CHARS or not name.isprintable():
         raise ConfigurationError(
-            f"The name of a limit has 1 to {_NAME_MAX_CHARS} printable characters, unlike {name!r:.60}."
+            f"The name of a limit must have 1 to {_NAME_MAX_CHARS} printable characters, not {name!r:.60}."
         )
     if (total is None and each_key is None) or not all(isinstance(each, Rule | None) for each in (total, each_key)):
         raise ConfigurationError(f"Limit {name!r} needs a rule. Pass total=Rule(...), each_key=Rule(...), or both.")
@@ -100,10 +100,12 @@ def _check_declaration(name: object, total: object, each_key: object) -> None:
 
 def _check_request(name: str, key: object, priority: object) -> None:
     if not isinstance(key, str):
-        raise TypeError(f"A key of limit {name!r} is a str, not {type(key).__name__}. Convert it with str().")
+        raise TypeError(f"A key of limit {name!r} must be a str, not {type(key).__name__}. Convert it with str().")
     if not isinstance(priority, int):
-        raise TypeError(f"A priority of limit {name!r} is an int, not {type(priority).__name__}.")
+        raise TypeError(f"A priority of limit {name!r} must be an int, not {type(priority).__name__}.")
     if len(key) > _KEY_MAX_CHARS or key.encode(errors="replace").decode() != key:
-        raise ValueError(f"A key of limit {name!r} is valid text of at most {_KEY_MAX_CHARS} characters. Use a hash.")
+        raise ValueError(
+            f"A key of limit {name!r} must be valid text of at most {_KEY_MAX_CHARS} characters. Use a hash."
+        )
     if abs(priority) > _PRIORITY_MAX:
-        raise ValueError(f"A priority of limit {name!r} is from -{_PRIORITY_MAX:,} to {_PRIORITY_MAX:,}.")
+        raise ValueError(f"A priority of limit {name!r} must be from -{_PRIORITY_MAX:,} to {_PRIORITY_MAX:,}.")

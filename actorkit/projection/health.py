@@ -212,7 +212,7 @@ class Health:
                 if shown < version:
                     counts = {row[0]: row[1] for row in await db.execute(letters.group_by(LETTER.c.version))}
                     if counts.get(version, 0) > counts.get(shown, 0):
-                        text = "it is not shown because it has more dead letters than the version that is"
+                        text = "it is not shown because it has more dead letters than the version that readers see"
                         return f"{text}. See `actorkit dead-letters list`"
                     await db.run_sync(show, name, version)
                 filling = self._progress.mine(STATE), STATE.c.state == "filling"

@@ -58,7 +58,7 @@ class WebSocketLink:
             except (StopIteration, ConnectionError, RuntimeError):
                 # It is sent; or the connection is closing, and whoever reads will say so.
                 return True
-            raise AssertionError("an empty transport wanted to be waited for")
+            raise AssertionError("Sending a frame suspended although the transport's buffer was empty.")
         self._frames.append(frame)
         self._frames_bytes += len(frame)
         if self._writer is None:

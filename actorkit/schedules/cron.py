@@ -54,9 +54,10 @@ class SchedulePlan(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Cron:
-    """The times at which a schedule starts runs: ``Cron("30 2 * * *", "Europe/Berlin").runs(report, "eu")``.
+    """The times at which a schedule starts runs: `Cron("30 2 * * *", "Europe/Berlin").runs(report, "eu")`.
 
-    Raises ``ConfigurationError`` for an invalid expression, zone or policy, and for an expression that never matches.
+    Raises:
+        ConfigurationError: The expression, the zone or a policy is invalid, or the expression never matches.
     """
 
     expression: str
@@ -88,13 +89,24 @@ class Cron:
             value: object = getattr(self, name)
             if not isinstance(value, str) or len(value) > _EXPRESSION_MAX_CHARS:
                 raise ConfigurationError(
-                    f"The {name} of a Cron is a str of at most {_EXPRESSION_MAX_CHARS:,} characters, not {value!r:.60}."
+                    f"The {name} of a Cron must be a str of at most {_EXPRESSION_MAX_CHARS:,} characters, "
+                    f"not {value!r:.60}."
                 )
         if next(ticks_after(self.expression, self.zone, _ANY_TICK), None) is None:
             raise ConfigurationError(f"The cron expression {self.expression!r} never matches. Check its day and month.")
 
     def ticks(self, after: datetime) -> Iterator[datetime]:
-        """Yield the ticks later than ``after``, in UTC. Raises ``ValueError`` if ``after`` has no time zone."""
+        """Computes the coming ticks.
+
+        Args:
+            after: A time with a time zone.
+
+        Returns:
+            An iterator over the ticks that are later than `after`, in UTC.
+
+        Raises:
+            ValueError: `after` has no time zone.
+        """
         if after.utcoffset() is None:
             raise ValueError("`after` has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
         return ticks_after(self.expression, self.zone, after.astimezone(UTC))
@@ -102,9 +114,18 @@ class Cron:
     def runs(
         self, workflow: Workflow[Concatenate[datetime, P], Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> SchedulePlan:
-        """Return the plan to start ``workflow`` at each tick, with the tick in UTC and then these arguments.
+        """Makes a plan that starts a workflow at each tick.
 
-        Raises ``TypeError`` if the arguments do not fit the workflow or exceed 250 KB.
+        Args:
+            workflow: A function marked with `@workflow`. Its first argument after `run` is the tick, in UTC.
+            *args: The workflow's arguments after the tick.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            The plan, for `ActorSystem(schedules=...)` or `Schedule.set`.
+
+        Raises:
+            TypeError: The arguments do not match the workflow's signature, or exceed 250 KB.
         """
         if not isinstance(workflow, Workflow):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")

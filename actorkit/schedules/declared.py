@@ -73,8 +73,8 @@ class Declarations:
         self._plans = dict(plans)
         if len(self._plans) > _DECLARED_MAX:
             raise ConfigurationError(
-                f"A program declares at most {_DECLARED_MAX:,} schedules, not {len(self._plans):,}. Create the others "
-                "with system.get(Schedule, id).set(...)."
+                f"A program can declare at most {_DECLARED_MAX:,} schedules, not {len(self._plans):,}. Create the "
+                "others with system.get(Schedule, id).set(...)."
             )
         for name, plan in self._plans.items():
             _check(name, plan)
@@ -107,7 +107,7 @@ class Declarations:
 def _check(name: object, plan: object) -> None:
     if not isinstance(name, str) or not 1 <= len(name) <= _NAME_MAX_CHARS or not name.isprintable():
         raise ConfigurationError(
-            f"The name of a schedule has 1 to {_NAME_MAX_CHARS} printable characters, unlike {name!r:.60}."
+            f"The name of a schedule must have 1 to {_NAME_MAX_CHARS} printable characters, not {name!r:.60}."
         )
     if not isinstance(plan, SchedulePlan):
         raise ConfigurationError(

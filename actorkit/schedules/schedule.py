@@ -66,10 +66,15 @@ class Schedule(
 
     @command
     def set(self, plan: SchedulePlan | None) -> None:
-        """Create or change the schedule, or remove it with ``None``. Runs that have started continue.
+        """Create, change or remove the schedule. Runs that have started continue.
 
-        Setting the same plan again does nothing, and a paused schedule stays paused. Raises ``Rejected`` if the id
-        starts with ``declared:`` or has more than 220 characters.
+        Setting the same plan again does nothing, and a paused schedule stays paused.
+
+        Args:
+            plan: The result of `Cron.runs`, or `None` to remove the schedule.
+
+        Raises:
+            Rejected: The id starts with `declared:`, or has more than 220 characters.
         """
         if self.entity_id.startswith(DECLARED):
             raise Rejected(
@@ -77,7 +82,7 @@ class Schedule(
                 "ActorSystem(schedules=...), or pause it."
             )
         if len(self.entity_id) > ID_MAX_CHARS:
-            raise Rejected(f"The id of a schedule has at most {ID_MAX_CHARS} characters. Use a shorter one.")
+            raise Rejected(f"The id of a schedule can have at most {ID_MAX_CHARS} characters. Use a shorter one.")
         self._set(plan)
 
     @command

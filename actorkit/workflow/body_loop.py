@@ -1,9 +1,8 @@
-"""BodyLoop: the event loop on which the body of one run of a workflow runs.
+"""BodyLoop: the event loop on which one run's workflow function (its "body") executes.
 
-It has no clock, no I/O and no threads. Its time is that of the newest outcome which the body was told, and its timers
-fire when an outcome says that time has passed: so ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and
-``TaskGroup`` come out the same each time the body is run again. It runs on the process's own loop, outside of
-any task there.
+It has no clock, no I/O and no threads. Its time is that of the newest outcome, and its timers fire when an outcome
+advances that time. So ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and ``TaskGroup`` behave the same on every
+replay. It runs on the process's own loop, outside of any task there.
 """
 
 from __future__ import annotations
@@ -88,7 +87,7 @@ class _Task(asyncio.Task[T]):
 
 
 class BodyLoop(BareLoop):
-    """Runs the tasks of one body until all of them wait."""
+    """Runs the tasks of one workflow function until all of them wait."""
 
     def __init__(self, owner: object, name: str, rules: int) -> None:
         """``owner`` is what tasks find by the running loop; ``rules`` are the run's replay rules."""
@@ -115,7 +114,7 @@ class BodyLoop(BareLoop):
     # ---------------------------------------------------------------------------------------------- asked by its owner
 
     def run_until_waiting(self) -> None:
-        """Runs whatever can run. Raises ``RuntimeError`` where that has no end."""
+        """Runs all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
         ready = self._ready
         before = events._get_running_loop()  # noqa: SLF001 - made for authors of event loops
         events._set_running_loop(self)  # noqa: SLF001 - as above
@@ -190,7 +189,7 @@ class BodyLoop(BareLoop):
         return True
 
     def drop(self) -> None:
-        """Ends all tasks where they are. The owner sees to it that what they do on their way out has no effect."""
+        """Ends all tasks where they are. The caller must make sure that their cleanup code has no effect."""
         self.on_clock = self.on_error = _nothing
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
@@ -302,7 +301,7 @@ class BodyLoop(BareLoop):
             self.note_error(task.exception())
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignores failures that nobody awaits: a body that wants to know of a failure awaits its task."""
+        """Ignores failures of tasks that are not awaited. A workflow function sees a failure by awaiting its task."""
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(
@@ -334,7 +333,7 @@ class BodyLoop(BareLoop):
 
 
 def body_loop() -> BodyLoop | None:
-    """The loop of the body that runs here, if one does."""
+    """The loop of the current workflow function, if there is one."""
     loop = events._get_running_loop()  # noqa: SLF001 - does not raise
     return loop if isinstance(loop, BodyLoop) else None
 

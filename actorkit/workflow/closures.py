@@ -20,12 +20,13 @@ def closure_call(
     """Returns the work of a step that calls ``function`` with the caller's context variables."""
     if not callable(function):
         raise TypeError(
-            f"step {name!r} needs a function that each attempt can call, not {function!r}: write lambda: fetch(url)"
+            f"Step {name!r} needs a function that each attempt can call, such as `lambda: fetch(url)`, "
+            f"not {function!r}."
         )
     if not name:
-        raise DeclarationError("a step needs a name, which identifies its result in the run's history")
+        raise DeclarationError("A step needs a name, which identifies its result in the run's history.")
     if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
-        raise DeclarationError(f"step {name!r} needs attempts of at least 1 and a positive timeout_s")
+        raise DeclarationError(f"Step {name!r} needs attempts of at least 1 and a positive timeout_s.")
     return FunctionCall(partial(_attempt, function, copy_context()), attempts, timeout_s)
 
 

@@ -1,4 +1,4 @@
-"""Compensations: the calls that take steps back, as ``run.do`` registers them. Pure."""
+"""Compensations: the calls that reverse steps, as ``run.do`` registers them. Pure."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Compensation:
 
     @property
     def name(self) -> str:
-        """The name for people: ``Wallet/ann.cancel`` or ``refund``."""
+        """The name for display: ``Wallet/ann.cancel`` or ``refund``."""
         by: Any = self.by
         if isinstance(by, Method):
             _, handler, _, entity = repr(cast("object", by))[1:-1].split(" ", 3)
@@ -95,7 +95,7 @@ class Compensations:
         self.changed[step.key] = None
 
     def needless(self, step: Step[Any] | None) -> None:
-        """Notes that a step has nothing to take back."""
+        """Notes that a step needs no compensation."""
         if step is not None and self.pending.pop(step.key, None) is not None:
             self.changed[step.key] = None
 
@@ -129,7 +129,7 @@ class Compensations:
             self.needless(step)
 
     def drop(self) -> None:
-        """Forgets all compensations; the run leaves memory."""
+        """Forgets all compensations, when the run is passivated."""
         for compensation in self.stack:
             compensation.drop()
         self.stack = []

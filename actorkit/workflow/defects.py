@@ -1,6 +1,6 @@
 """Finds out whether a step in an ``except`` or ``finally`` block lies on the way out of a defect.
 
-A defect holds the run with nothing undone, and the fixed code continues from the history. A cleanup step that ran on
+A defect holds the run without compensation, and the fixed code continues from the history. A cleanup step that ran on
 the way out would undo something, and the fixed code would not ask for it at that point. But Python cannot say whether
 an error will be caught further up. So the run is replayed into a throw-away execution, in which the cleanup steps
 return at once. If the same error then ends the function, the steps do not run.

@@ -1,4 +1,4 @@
-"""Dependencies (a shell): objects such as HTTP clients, which a system opens once and gives to its steps."""
+"""Dependencies: objects such as HTTP clients, which a system opens once and gives to its steps."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ class Dependency(Generic[T]):
         self.name: str = getattr(provider, "__qualname__", repr(provider))
         self.__doc__ = provider.__doc__
         if not _yields(provider) and _yields(inspect.unwrap(provider)):
-            raise DeclarationError(f"the dependency {self.name} must yield its value itself: remove @contextmanager")
+            raise DeclarationError(f"The dependency {self.name} must yield its value itself. Remove @contextmanager.")
         self.needs = injected_parameters(provider)
         try:
             inspect.signature(provider).bind()
         except TypeError as error:
             raise DeclarationError(
-                f"the dependency {self.name} is called without arguments ({error}): use a default or inject(...)"
+                f"The dependency {self.name} is called without arguments ({error}). Use a default or inject(...)."
             ) from None
 
     async def get(self) -> T:
@@ -57,15 +57,19 @@ class Dependency(Generic[T]):
         dependencies = step_dependencies.get(None)
         if dependencies is None:
             raise RuntimeError(
-                f"the dependency {self.name} is available only in a step of a running workflow. To call a step "
-                "directly, pass the value as an argument"
+                f"The dependency {self.name} is available only in a step of a running workflow. To call a step "
+                "directly, pass the value as an argument."
             )
         return cast("T", await dependencies.get(self))
 
     def override(self, value: T) -> Override:
-        """Returns an item for ``ActorSystem(dependencies=[...])``. That system's steps then get ``value``.
+        """Replaces this dependency in one system, which then does not call the dependency's function.
 
-        The system does not call the dependency's function, and does not close ``value``.
+        Args:
+            value: The value that the system's steps get. The system does not close it.
+
+        Returns:
+            An item for `ActorSystem(dependencies=[...])`.
         """
         return Override(self, value)
 
@@ -107,7 +111,14 @@ def dependency(provider: Callable[..., Any], /) -> Dependency[Any]:
     a step first needs the value. The code after ``yield`` runs when the system stops. If the function raises, the
     step's attempt fails, and the next attempt calls the function again. A plain ``def`` runs in a thread.
 
-    Raises ``DeclarationError`` if the function needs arguments.
+    Args:
+        provider: The function that returns or yields the value.
+
+    Returns:
+        A `Dependency`, to pass to `inject`.
+
+    Raises:
+        DeclarationError: The function needs arguments, or is wrapped in `@contextmanager`.
     """
     return Dependency(provider)
 
@@ -121,13 +132,22 @@ class _Injected:
 
 
 def inject(dependency: Dependency[T], /) -> T:
-    """Marks a parameter of a step, as its default: the system that runs the step passes the dependency's value.
+    """Marks a parameter of a step as a dependency: `client: httpx.AsyncClient = inject(http)`.
 
-    The parameter is not stored, so adding or removing one does not affect open runs. Raises ``DeclarationError`` if
-    the argument is not a function marked with ``@dependency``.
+    The system that runs the step passes the value. The parameter is not stored, so adding or removing one does not
+    affect open runs.
+
+    Args:
+        dependency: A function marked with `@dependency`.
+
+    Returns:
+        A marker to use as the parameter's default.
+
+    Raises:
+        DeclarationError: The argument is not a function marked with `@dependency`.
     """
     if not isinstance(cast("object", dependency), Dependency):
-        raise DeclarationError(f"inject() takes a function marked with @dependency, not a {type(dependency).__name__}")
+        raise DeclarationError(f"inject() takes a function marked with @dependency, not a {type(dependency).__name__}.")
     return cast("T", _Injected(dependency))
 
 
@@ -137,13 +157,13 @@ def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[An
     for name, parameter in inspect.signature(function).parameters.items():
         if isinstance(parameter.default, Dependency):
             raise DeclarationError(
-                f"the parameter {name!r} of {function.__qualname__} needs inject(...) as its default"
+                f"The parameter {name!r} of {function.__qualname__} needs inject(...) as its default."
             )
         is_injected = isinstance(parameter.default, _Injected)
         follows_injected = bool(found) and not is_injected and parameter.kind is parameter.POSITIONAL_OR_KEYWORD
         if follows_injected or (is_injected and parameter.kind is parameter.POSITIONAL_ONLY):
             raise DeclarationError(
-                f"{function.__qualname__} must have its inject(...) parameters last or keyword-only: move {name!r}"
+                f"{function.__qualname__} must have its inject(...) parameters last or keyword-only. Move {name!r}."
             )
         if is_injected:
             found[name] = parameter.default.dependency
@@ -156,7 +176,7 @@ def overrides_by_dependency(overrides: Iterable[Override]) -> dict[Dependency[An
     for each in cast("Iterable[object]", overrides):
         if not isinstance(each, Override):
             raise ConfigurationError(
-                f"dependencies= takes a list such as [http.override(client)], and got a {type(each).__name__} in it"
+                f"dependencies= takes a list such as [http.override(client)], and got a {type(each).__name__} in it."
             )
         values[each.dependency] = each.value
     return values
@@ -202,7 +222,7 @@ class Dependencies:
 
     def _start(self, dependency: Dependency[Any]) -> _Holder:
         if self._is_closed:
-            raise RuntimeError(f"the dependency {dependency.name} is closed, because its ActorSystem has stopped")
+            raise RuntimeError(f"The dependency {dependency.name} is closed, because its ActorSystem has stopped.")
         loop = asyncio.get_running_loop()
         holder = self._holders[dependency] = _Holder(loop)
         # The value outlives the step that asks first, so it gets none of that step's context.
@@ -218,7 +238,7 @@ class Dependencies:
             except asyncio.CancelledError as error:
                 if holder.task.cancelling():
                     raise
-                raise RuntimeError(f"the dependency {dependency.name} raised CancelledError") from error
+                raise RuntimeError(f"The dependency {dependency.name} raised CancelledError.") from error
             self._holders[dependency] = self._holders.pop(dependency)
             holder.opened.set_result(value)
             await holder.closing.wait()

@@ -1,4 +1,4 @@
-"""Dispatcher (a shell): executes the steps of one run, retries them, and stops those that the run has abandoned."""
+"""Dispatcher: executes the steps of one run, retries them, and stops those that the run has abandoned."""
 
 from __future__ import annotations
 
@@ -134,12 +134,12 @@ class Dispatcher:
 
     @property
     def is_lost(self) -> bool:
-        """True if another node may have gone on with the run, or is about to."""
+        """True if another node may have continued the run, or is about to."""
         shard = self._services.region.shards[self._driver[0]]
         return not shard.epoch or shard.draining or shard.tenure != self._driver[1]
 
     def activity(self) -> Activity | None:
-        """Describes the step that people most need to know of; ``None``: there is no step."""
+        """Describes the step that matters most to an operator; ``None`` if there is no step."""
         job = next(iter(self._notable or self._jobs.values()), None)
         if job is None:
             return None
@@ -182,7 +182,7 @@ class Dispatcher:
                 yield job
 
     def begin(self, told: int) -> None:
-        """Starts the steps that rest on nothing that could still be lost."""
+        """Starts the steps that depend on no outcome that could still be lost."""
         saver, gated = self._saver, self._gated
         while gated:
             job = gated[0]

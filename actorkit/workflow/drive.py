@@ -1,4 +1,4 @@
-"""Drive (a shell): one run in this node's memory, from its start or its replay until it ends, waits or is lost.
+"""Drive: one run in this node's memory, from its start or its replay until it ends, waits or is lost.
 
 The drive passes outcomes from the ``Dispatcher`` and from ``Signals`` to the execution, and has the ``Saver`` store
 them. Nothing repairs a drive. If the history differs from what the drive expects, or does not answer, the execution is
@@ -94,7 +94,7 @@ class Drive:
     # ---------------------------------------------------------------------------------------------------- begin and end
 
     def begin(self, began: Began | None, hears_after: int) -> None:
-        """Runs the body from its beginning, or from the journal."""
+        """Runs the workflow function from its beginning, or replays it from the journal."""
         if began is None:
             self._hears_after = hears_after
             self._services.begin_task(self._take_up())
@@ -128,7 +128,7 @@ class Drive:
         self._services.left(self._stream)
 
     def start_over(self, hears_after: int = _NEVER) -> None:
-        """Goes on from the journal, if the run is still for this node; its shard may have gone, and come again."""
+        """Replays the run from the journal, if this node still owns it. Its shard may have moved away and back."""
         if not self._closed:
             self.close()
             self._services.take_up_again(self._stream, AGAIN_S, hears_after)
@@ -216,7 +216,7 @@ class Drive:
             self._ask_signals()
 
     def look_around(self) -> None:
-        """Called once in a while: others are to see how far the run is, and an idle parent leaves memory."""
+        """Called periodically: saves the run's progress for observers, and passivates an idle parent."""
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()

@@ -1,8 +1,10 @@
-"""Ends (a shell): whoever waits for the end of a run, wherever that is run.
+"""Ends: waits for the end of a run, on whichever node the run executes.
 
-The node that runs it is told who waits, and tells them. That may get lost, so the run itself is asked now and then.
+A waiting node registers with the run's owner, which notifies it. Either message may be lost, so the waiting node also
+polls the run.
 
-When a run is replaced, those who wait for it at that moment get its own end. Later ones get the end of its replacement.
+When a run is replaced, callers that are already waiting get the end of the old run. Later callers get the end of its
+replacement.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ class _Waiter:
 
 
 class Ends(Follower):
-    """Follows runs for the program around the workflows."""
+    """Waits for runs on behalf of code outside of workflows."""
 
     def __init__(self, region: Region, remoting: Remoting, listening: Listening) -> None:
         self._region = region
@@ -103,7 +105,7 @@ class Ends(Follower):
         return self._region.begin(call)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
-        """Takes a held run back, as ``RunReference.rewind`` says."""
+        """Implements ``RunReference.rewind``."""
         return await rewind(self._region, self._journal, pid, step, force=force)
 
     async def follow(
@@ -148,12 +150,12 @@ class Ends(Follower):
             timer.cancel()
 
     def superseded(self, stream: str) -> None:
-        """Tells those who wait for a run that its replacement was stored here."""
+        """Notifies a run's waiters that its replacement was stored here."""
         self._mark(stream)
         self._tell_of_replacement(stream, RunSuperseded(stream))
 
     def ended(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
-        """Tells those who wait for a run that it has ended here, durably; ``is_replaced``: another one has begun."""
+        """Notifies a run's waiters that its end was stored here. ``is_replaced``: another run has begun."""
         self._told(stream, result, refusal, is_replaced=is_replaced)
         if is_replaced:
             self._tell_of_replacement(stream, SupersededRunEnded(stream, result, refusal))

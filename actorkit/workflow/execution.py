@@ -1,16 +1,16 @@
-"""Execution: the body of one run in memory, and how it is told what has happened.
+"""Execution: one run's workflow function (its "body") in memory, and the delivery of outcomes to it.
 
-The body runs until it only waits. What it has asked for by then (a call, a function, a signal) are its **steps**, known
-by name and occurrence. Each outcome is told by itself, in the order in which the journal has them, and the body runs on
-until it only waits again. So whoever runs it a second time, from the journal, comes to the same place; or the outcomes
-do not fit the code any more, which ``Unfit`` says before anything new is done.
+The function runs until all its tasks wait. The calls, functions and signals that it has asked for by then are its
+**steps**, identified by name and occurrence. Outcomes are delivered one at a time, in the journal's order, and after
+each the function runs until it waits again. So a replay reaches the same point. If the history does not match the code,
+``Unfit`` is raised before any new step starts.
 
-**The gate.** The body runs ahead of the journal. A step that it asks for *rests on* outcomes that must be stored before
-the step begins: all that would not come again as they were. An entity's command gives its answer again under the same
-key; its outcome need not be stored first, if nothing else could have happened in its place and nobody looked at the
-clock since. So a run whose steps are commands, one after the other, stores them all at its end.
+**The gate.** The function runs ahead of the journal. A step *rests on* the outcomes that must be stored before it
+begins: all those that could turn out differently a second time. An entity command returns the same reply under the same
+key. So its outcome need not be stored first, if no other outcome could have come in its place and the function has not
+read the clock since. A run that is a sequence of commands therefore stores them all at its end.
 
-Pure: it is told the time, and begins nothing itself.
+Pure: it receives the time, and starts no step itself.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _STARTS: Final = (HANDLERS["start"], HANDLERS["replace"])
 
 
 class Follower(ABC):
-    """A context in which a run can be awaited: outside of entities, and in the body of another run."""
+    """A context in which a run can be awaited: outside of entities, or in another workflow function."""
 
     @abstractmethod
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
@@ -78,33 +78,33 @@ class Follower(ABC):
 
 
 class Unfit(Exception):
-    """An outcome in the journal is none that the code waits for. The text says which."""
+    """A non-determinism error: the history does not match the code. The text names the difference."""
 
 
 class Closed(BaseException):
-    """The body has left memory: what it does on its way out has no effect."""
+    """The execution was dropped from memory, so its cleanup code has no effect."""
 
 
 class Returned(msgspec.Struct, frozen=True):
-    """The body has returned a value."""
+    """The workflow function has returned a value."""
 
     value: Any
 
 
 class BodyRefused(msgspec.Struct, frozen=True):
-    """The body has refused, was cancelled or has run out of time; its steps are undone."""
+    """The workflow function was rejected, was cancelled or timed out, and its steps are compensated."""
 
     refusal: Rejected
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The body has raised an error that is no refusal: nothing is undone, and it goes on with the next release."""
+    """The workflow function has raised an error other than a rejection. The run is held, without compensation."""
 
     error: BaseException
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The run begins anew, with these arguments and a new history."""
+    """The run restarts with these arguments and a new history."""
 
     again: Any
 
@@ -113,7 +113,7 @@ Ending: TypeAlias = Returned | BodyRefused | Failed | Replaced
 
 
 class Again(BaseException):
-    """Ends the body, which is to begin anew."""
+    """Ends the workflow function so that the run can restart."""
 
     def __init__(self, again: Any) -> None:
         super().__init__()
@@ -121,7 +121,7 @@ class Again(BaseException):
 
 
 class Execution(Follower):
-    """One body: begun once, then told one outcome after the other."""
+    """One call of a workflow function, which receives outcomes one at a time."""
 
     def __init__(
         self,
@@ -192,7 +192,7 @@ class Execution(Follower):
     # ------------------------------------------------------------------------------------------------- what it is told
 
     def run(self, body: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
-        """Runs the body until it waits. ``cancelled``: it was told that before anything else, and never begins."""
+        """Runs the function until it waits. ``cancelled``: the run is cancelled already, so nothing starts."""
         self._main = self.loop.create_task(body, context=self._context.copy())
         self._main.add_done_callback(self._returned, context=self._context.copy())
         if cancelled:
@@ -201,7 +201,7 @@ class Execution(Follower):
         self._run_body()
 
     def tell(self, outcome: StepOutcome) -> None:
-        """Tells the body one thing, and runs it until it waits. Raises ``Unfit`` where it does not wait for that."""
+        """Delivers one outcome, and runs the function until it waits. Raises ``Unfit`` for an unexpected outcome."""
         loop, main = self.loop, self._main
         assert main is not None
         self.told += 1
@@ -246,7 +246,7 @@ class Execution(Follower):
         return [step for step in abandoned if step.outcome is None]
 
     def close(self) -> None:
-        """Drops the body from memory."""
+        """Drops the execution from memory."""
         self.is_closed = True
         self.on_said = _nothing
         self.loop.drop()
@@ -320,11 +320,11 @@ class Execution(Follower):
     # ----------------------------------------------------------------------------------------------- what the body does
 
     def look_at_clock(self) -> None:
-        """Notes that the body has read the time: what it asks for next may depend on it."""
+        """Notes that the function has read the time, so its next steps may depend on it."""
         self.rests_on = self.told
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """An entity is called: the future ends in its reply or its refusal."""
+        """Registers an entity call as a step. The future gets its reply or its rejection."""
         if self.is_closed:
             call.close()
             raise Closed
@@ -343,7 +343,7 @@ class Execution(Follower):
         return step.future
 
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
-        """Takes down something that the body awaits from now on."""
+        """Registers a step that the function awaits from now on."""
         if self.is_closed:
             raise Closed
         loop = self.loop
@@ -414,7 +414,7 @@ class Execution(Follower):
             raise
 
     async def do(self, call: Coroutine[Any, Any, T], undo: Any) -> T:
-        """A step that ``undo`` takes back, if the run fails or nobody gets its result."""
+        """A step that ``undo`` compensates if the run fails or the function never gets its result."""
         entry = Compensation(undo)
         if self.committed:
             call.close()
@@ -429,7 +429,7 @@ class Execution(Follower):
         return result
 
     def commit(self) -> None:
-        """Keeps what has been done up to now."""
+        """Drops the compensations so far, and prevents cancellation."""
         if not self.committed:
             self.committed, self.committed_after = True, self.told
         self.compensations.keep_taken()

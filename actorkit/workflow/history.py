@@ -91,7 +91,7 @@ _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Late(Rejected, code="actorkit.run-late", remembered=False):
-    """Somebody else runs the body."""
+    """Another node is executing the run."""
 
 
 class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
@@ -248,8 +248,10 @@ class RunHistory(
 
     @command
     def start(self, beginning: Beginning) -> bool:
-        """Begins the run, unless it has begun with these arguments. True: it has ended. Raises ``Rejected`` where it
-        has begun with others."""
+        """Starts the run unless it has started, and returns True if it has ended.
+
+        Raises ``Rejected`` if it was started with other arguments.
+        """
         state = self.state
         if not state.phase:
             self._begin(beginning)
@@ -261,7 +263,7 @@ class RunHistory(
 
     @command
     def replace(self, beginning: Beginning) -> None:
-        """Begins the run anew. What is under way is cancelled first, or comes to its end where it cannot be."""
+        """Restarts the run. A run in progress is cancelled first, or finishes first if it has committed."""
         state = self.state
         if not state.phase or state.is_over:
             self._begin(beginning)
@@ -312,7 +314,7 @@ class RunHistory(
 
     @command
     def terminate(self, reason: str) -> list[str]:
-        """Ends the run without running its code. Returns the compensations that were left undone, newest first."""
+        """Ends the run without running its code. Returns the compensations that did not run, newest first."""
         self._check_under_way()
         live = self._live()
         pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
@@ -389,7 +391,7 @@ class RunHistory(
 
     @command
     def expire(self, ended_us: int, ended_parents: tuple[str, ...]) -> Expiry:
-        """Deletes the run that ended at this time, unless it has begun anew or has other parents than these."""
+        """Deletes the run that ended at this time, unless it has restarted or has other parents than these."""
         state = self.state
         if state.phase not in (Phase.DONE, Phase.REFUSED) or state.began_us > ended_us:
             return Expiry()
@@ -428,7 +430,7 @@ class RunHistory(
 
     @command
     def advance(self, to: Advance) -> bool:
-        """Stores the progress of the run. True: the run has more to do, although it leaves memory.
+        """Stores the progress of the run. Returns True if the run has more to do, although it is being passivated.
 
         Raises ``Late`` if another node was first.
         """

@@ -1,7 +1,7 @@
-"""Listening (a shell): whoever listens to what a run says, on whatever node.
+"""Listening: delivers a run's streamed output to readers on any node.
 
-It asks the node that runs it for what comes after an offset, which answers as soon as there is something, or after a
-while: so nothing has to be remembered of those who have gone.
+A reader long-polls the run's owner for the parts after an offset. The owner answers as soon as there are any, or after
+a timeout. So it keeps no state for readers that have gone.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
 
 
 class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
-    """The answer: perhaps nothing new."""
+    """The reply to ``PartsAsked``. It may have no new parts."""
 
     number: int
     first: int
@@ -64,7 +64,7 @@ class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run
 
 
 class ActiveRuns(Protocol):
-    """The runs that are under way here."""
+    """The runs that this node is executing."""
 
     def tail(self, stream: str, channel: str) -> Tail | None:
         """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
@@ -72,7 +72,7 @@ class ActiveRuns(Protocol):
 
 
 class Listening:
-    """Listens, and tells those who listen."""
+    """Reads the parts of runs, and serves them to other nodes."""
 
     def __init__(self, region: Region, journal: Journal, remoting: Remoting) -> None:
         self._region = region

@@ -88,7 +88,15 @@ class RunListing:
                 return
 
     async def page(self, limit: int = 100, *, after: str | None = None) -> RunPage:
-        """At most ``limit`` runs (1 to 1,000). Raises ``ValueError`` if ``after`` is no ``next`` of this listing."""
+        """Reads one page of the listing.
+
+        Args:
+            limit: The maximum number of runs, from 1 to 1,000.
+            after: The `next` of the previous page.
+
+        Raises:
+            ValueError: `limit` is out of range, or `after` is not a cursor of this listing.
+        """
         if not 1 <= limit <= _PAGE_MAX:
             raise ValueError(f"A page has 1 to {_PAGE_MAX:,} runs, not {limit}. Use `async for` to get all of them.")
         phases, position = self._phases, None

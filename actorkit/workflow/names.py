@@ -13,10 +13,16 @@ __all__ = ["start_call", "workflow_named"]
 
 
 def workflow_named(name: str) -> Workflow[..., Any]:
-    """Return the workflow that this program has declared under ``name``.
+    """Finds a workflow by its stored name: `system.get(workflow_named(listed.workflow), listed.id)`.
 
-    Use it where the name is data, as in ``system.get(workflow_named(listed.workflow), listed.id)``. Raises
-    ``LookupError`` if the program has no workflow of this name, or several.
+    Args:
+        name: The workflow's `name=`, or else the name of its function.
+
+    Returns:
+        The workflow that this program has declared under that name.
+
+    Raises:
+        LookupError: The program has no workflow of this name, or several.
     """
     found = [runs.workflow for runs in RunHistory.__subclasses__() if getattr(runs.workflow, "name", None) == name]
     if not found:

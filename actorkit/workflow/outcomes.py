@@ -1,6 +1,6 @@
-"""Outcomes are told to the body of a workflow, one thing at a time: how a step ended, a signal, that time has passed.
+"""Outcomes: the end of a step, a signal, or a timer. A workflow function receives them one at a time.
 
-The journal of a run is the list of its outcomes. Pure.
+A run's history is the list of its outcomes. Pure.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _REFUSAL_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One thing that the body was told."""
+    """One outcome that the workflow function has received."""
 
     name: str
     """The step's name: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
@@ -82,7 +82,7 @@ def checked_refusal(refusal: Rejected) -> bytes:
 
 
 def stored_refusal(stored: bytes) -> Rejected:
-    """The refusal, made anew, since whoever raises it changes it."""
+    """Decodes a new instance of the rejection, because raising an exception changes it."""
     refusal = decode_outcome(stored).rejection()
     assert refusal is not None
     return refusal

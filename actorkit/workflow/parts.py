@@ -66,7 +66,7 @@ def encode_part(value: object) -> bytes:
     """Raises ``TypeError`` for a value that cannot be encoded, or is too large."""
     data = msgspec.msgpack.encode(tagged(value, "a part"))
     if len(data) > _PART_MAX_BYTES:
-        raise TypeError(f"a part has {len(data)} bytes, and the limit is {_PART_MAX_BYTES}: split it")
+        raise TypeError(f"A part has {len(data)} bytes, and the limit is {_PART_MAX_BYTES}. Split it.")
     return data
 
 
@@ -74,7 +74,7 @@ def checked_channel(channel: object) -> str:
     """Returns the name of a channel. Raises ``ValueError`` if it is not a valid one."""
     if not isinstance(channel, str) or len(channel) > _CHANNEL_MAX_CHARS or not channel.isprintable():
         raise ValueError(
-            f"{repr(channel)[:200]} cannot name a channel: use at most {_CHANNEL_MAX_CHARS} printable characters"
+            f"{repr(channel)[:200]} cannot name a channel. Use at most {_CHANNEL_MAX_CHARS} printable characters."
         )
     return channel
 
@@ -120,8 +120,8 @@ class Tail:
             self._source, self._begun, self._size = source, len(self.parts), 0
         elif source != self._source:
             raise ChannelBusy(
-                f"{self._source} publishes already in this channel. Give steps that publish at the same time their "
-                "own channels, as in publish(part, channel=...)"
+                f"{self._source} is already publishing in this channel. Give steps that publish at the same time "
+                "their own channels, as in publish(part, channel=...)."
             )
         self._size += len(part)
         if self._size > _STEP_MAX_BYTES:

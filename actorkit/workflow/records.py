@@ -75,7 +75,7 @@ class Beginning(msgspec.Struct, frozen=True):
 
 
 class PendingSignal(msgspec.Struct, frozen=True):
-    """A signal that the body has not heard."""
+    """A signal that the workflow function has not consumed."""
 
     number: int
     name: str
@@ -149,7 +149,7 @@ class Committed(Event):
 
 
 class Superseded(Event):
-    """The run is to begin anew, with other arguments, when it has ended."""
+    """The run is to restart with other arguments when it has ended."""
 
     version: int
     arguments: bytes
@@ -161,7 +161,7 @@ class Superseded(Event):
 
 
 class Signalled(Event):
-    """Somebody has sent a signal."""
+    """A signal has arrived."""
 
     name: str
     value: bytes
@@ -209,7 +209,7 @@ class PartsPublished(Event, name="Published"):
 
 
 class RunHeld(Event, name="Held"):
-    """The run cannot go on with this code."""
+    """The run cannot continue with this code."""
 
     why: str
     step: str = added(default="")
@@ -218,7 +218,7 @@ class RunHeld(Event, name="Held"):
 
 
 class NotUndone(Event):
-    """Something that it has done could not be undone."""
+    """A step could not be compensated."""
 
     step: str
     why: str
@@ -396,9 +396,8 @@ class RunState(State):
 
 
 def chained(chain: bytes, outcomes: bytes) -> bytes:
-    """The digest of all outcomes up to these.
-
-    A count would not do: two who run the body may have told it as many, and different ones.
+    """The digest of all outcomes up to these. A count is not enough: two nodes may have delivered equally many
+    outcomes, but different ones.
     """
     for start in range(0, len(outcomes), PIECE_BYTES):
         chain = blake2b(chain + outcomes[start : start + PIECE_BYTES], digest_size=8).digest()

@@ -24,10 +24,10 @@ R = TypeVar("R")
 
 @runtime_checkable
 class Listener(Protocol):
-    """A context in which runs can be listened to."""
+    """A context that can read the parts of runs."""
 
     def listen(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[Part]:
-        """Yields what the run has said from that offset on, and what it says, until it has ended."""
+        """Yields a run's parts from that offset on, until the run has ended."""
         ...
 
 
@@ -131,6 +131,9 @@ class RunReference(Generic[P, R]):
 
         A run in progress is cancelled and compensated first. A run that has committed finishes first. After the call
         returns, `result`, `signal` and `cancel` refer to the new run.
+
+        To make a repeated call take effect once, use `replace.options(idempotency_key=...)`. The call raises
+        `TypeError` if the arguments do not match the signature.
         """
         beginning: Callable[..., Beginning] = self._beginning
 
@@ -156,24 +159,33 @@ class RunReference(Generic[P, R]):
 
         `about` is the subject of the sender's decision. If the run now waits for a decision about a different value,
         the signal is rejected. The call also raises `Rejected` if the run has finished.
+
+        To make a repeated call take effect once, use `signal.options(idempotency_key=...)`.
         """
         return SignalCommand(self._method("signal"), _signal_arguments)
 
     def parts(self, *, after: int = -1, channel: str = "") -> AsyncIterator[Part]:
-        """Yields the parts of one channel after that offset, and then new ones, until the run has ended.
+        """Yields the stored parts of one channel, and then new ones, until the run has ended.
 
-        Waits for a run that has not started. Each channel has its own offsets, from 0.
+        It waits for a run that has not started. A part replaces all earlier ones from its offset on, because an
+        interrupted step publishes everything again.
 
-        A part replaces all earlier ones from its offset on, because an interrupted step publishes everything again.
-        After a lost connection, continue with the last offset that arrived. Raises ``ValueError`` for an invalid
-        channel name, and ``TypeError`` in an entity or a workflow.
+        Args:
+            after: The last offset that the reader has received. Each channel has its own offsets, from 0.
+            channel: The name of the channel.
+
+        Raises:
+            ValueError: The channel name is invalid.
+            TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Listener):
-            raise TypeError(f"The parts of {self!r} cannot be read in an entity or a workflow. A workflow can relay()")
+            raise TypeError(
+                f"The parts of {self!r} cannot be read in an entity or a workflow. In a workflow, use relay()."
+            )
         return self._target.listen(self._pid, max(after + 1, 0), checked_channel(channel))
 
     async def relay(self, *, channel: str = "", into: str = "") -> None:
-        """Publishes the parts of this run's ``channel`` in the calling workflow's channel ``into``, as they arrive.
+        """Republishes this run's parts in the calling workflow, as they arrive.
 
         ::
 
@@ -181,10 +193,19 @@ class RunReference(Generic[P, R]):
             notes, _ = await asyncio.gather(child(topic), child.relay(into="research"))
 
         The relay is one step, which returns when this run has ended in any way. The calling run stays in memory
-        meanwhile. Raises ``StepFailed`` beyond 16 MiB, and ``TypeError`` outside of a workflow function.
+        meanwhile.
+
+        Args:
+            channel: The channel of this run to read.
+            into: The channel of the calling run to publish in.
+
+        Raises:
+            StepFailed: The parts exceed 16 MiB.
+            ValueError: A channel name is invalid.
+            TypeError: Called outside of a workflow function.
         """
         if not isinstance(self._target, Execution):
-            raise TypeError(f"Only a workflow can relay {self!r}: get the reference from run.get(), or read parts()")
+            raise TypeError(f"Only a workflow can relay {self!r}. Get the reference from run.get(), or use parts().")
         await self._target.relay(self._pid, checked_channel(channel), checked_channel(into))
 
     @property
@@ -193,6 +214,8 @@ class RunReference(Generic[P, R]):
         committed.
 
         A held run stays held, and is cancelled once its code is fixed.
+
+        To make a repeated call take effect once, use `cancel.options(idempotency_key=...)`.
         """
         return RunCommand(self._method("cancel"), tuple)
 

@@ -1,4 +1,4 @@
-"""Takes a held run back to the point before one of its steps."""
+"""Rewinds a held run to the point before one of its steps."""
 
 from __future__ import annotations
 

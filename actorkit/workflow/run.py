@@ -37,7 +37,7 @@ _shown: Final = _SHORT.repr
 
 
 class Undo(Protocol[T_contra]):
-    """A method or ``@step`` function that takes back what a step has given."""
+    """A method or ``@step`` function that takes the result of a step and compensates it."""
 
     def __call__(self, result: T_contra, /) -> Coroutine[Any, Any, object]: ...
 
@@ -221,7 +221,7 @@ def current_run() -> Run:
     """
     execution = current_execution()
     if execution is None or not isinstance(execution.handle, Run):
-        raise RuntimeError("current_run() was called outside of a workflow function, or in one of its steps")
+        raise RuntimeError("current_run() was called outside of a workflow function, or in one of its steps.")
     return execution.handle
 
 
@@ -231,7 +231,7 @@ def in_workflow() -> bool:
 
 
 def digest_of(value: object) -> bytes:
-    """Tells values apart that are not equal. Raises ``DeclarationError`` for one that has no form in MessagePack."""
+    """A digest that differs for unequal values. Raises ``DeclarationError`` if the value cannot be serialized."""
     try:
         return blake2b(msgspec.msgpack.encode(canonical(value)), digest_size=16).digest()
     except RecursionError:

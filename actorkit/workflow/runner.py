@@ -1,8 +1,7 @@
-"""Runner (a shell): runs the workflows whose histories are in the shards that are served here.
+"""Runner: executes the runs whose histories are in this node's shards.
 
-A run is taken up when its history says that it goes on: at its start, at a signal, when its timer is due; and when its
-shard comes to be served here, for whatever reason the node before does not go on with it. Nobody is asked who runs it:
-whoever serves the history does, and the history stores what only one of them proposes.
+A run is activated when it starts, gets a signal or has a due timer, and when this node acquires its shard. There is no
+election: the shard's owner executes the run. If two nodes do, the history stores the outcomes of only one.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ _codec: Final = entity_type_of(RunHistory).codec
 
 
 class Runner:
-    """The runs that are under way in this process."""
+    """The runs that this process is executing."""
 
     def __init__(
         self,
@@ -100,7 +99,7 @@ class Runner:
         self._closed = False
 
     def start(self) -> None:
-        """Starts taking up the runs of all shards that are served here."""
+        """Starts activating the runs of this node's shards."""
         self.begin_task(self._take_up_active())
 
     def _look_around(self) -> None:
@@ -111,7 +110,7 @@ class Runner:
             self.loop.call_later(_LOOK_AROUND_S, self._look_around)
 
     def drop(self) -> None:
-        """Leaves all runs as they are; whoever serves their shards next goes on with them."""
+        """Leaves all runs as they are. The next owners of their shards continue them."""
         self._closed = True
         for drive in list(self._drives.values()):
             drive.close(cancel=False)
@@ -145,7 +144,7 @@ class Runner:
         return len(self._drives)
 
     def tell(self, pid: PersistenceId, command: str, *args: object) -> asyncio.Future[Any]:
-        """Calls a command or query of a run, of whose workflow this program need not know."""
+        """Calls a command or query of a run. This program need not know its workflow."""
         return self.region.begin(Call(self.region, pid, HANDLERS[command], args))
 
     async def terminate(self, pid: PersistenceId, reason: str = "") -> list[str]:
@@ -165,7 +164,7 @@ class Runner:
     # ------------------------------------------------------------------------------------------------ what is to go on
 
     def served(self, shard: Shard) -> None:
-        """Looks for unfinished runs in a shard that has come to be served here."""
+        """Looks for unfinished runs in a shard that this node has acquired."""
         for drive in list(self._drives.values()):
             if drive.shard is shard:
                 # The epoch was raised: of what was stored in doubt, ``decided`` is never told.
@@ -177,13 +176,13 @@ class Runner:
         self._has_unread.set()
 
     def evicted(self, shard: Shard) -> None:
-        """Lets go of the shard's runs: its next owner goes on with them."""
+        """Drops the shard's runs. Its next owner continues them."""
         for drive in list(self._drives.values()):
             if drive.shard is shard:
                 drive.start_over()
 
     def decided(self, append: Append) -> None:
-        """Acts on what the history of a run has stored: its end, a signal, or that it is to go on."""
+        """Acts on what a run's history has stored: its end, a signal, or a wake-up."""
         note, stream = append.run, append.stream
         assert note is not None
         self._resting.pop(stream, None)
@@ -221,7 +220,7 @@ class Runner:
         self._resting[stream] = None
 
     def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
-        """Goes on with a run, unless it is under way; from ``began`` if nothing else has happened yet."""
+        """Continues a run unless it is active; from ``began`` if nothing else has happened yet."""
         if self._closed or stream in self._drives:
             return
         shard = self.region.shard_of(stream)
@@ -249,7 +248,7 @@ class Runner:
         drive.begin(began, hears_after)
 
     def take_up_again(self, stream: str, after_s: float, hears_after: int) -> None:
-        """Goes on with a run from its journal, in a moment."""
+        """Replays a run from the journal, after a short delay."""
         self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
 
     def tail(self, stream: str, channel: str) -> Tail | None:
@@ -258,7 +257,7 @@ class Runner:
         return None if drive is None else drive.channels.tails.get(channel)
 
     def left(self, stream: str) -> None:
-        """Frees the place of a run that is not under way here any more."""
+        """Frees the slot of a run that is no longer active here."""
         self._drives.pop(stream, None)
         self._idle.discard(stream)
         if not self._is_full:

@@ -52,4 +52,4 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.threads_max < 1:
-            raise ConfigurationError(f"WorkflowSettings.threads_max must be at least 1, not {self.threads_max}")
+            raise ConfigurationError(f"WorkflowSettings.threads_max must be at least 1, not {self.threads_max}.")

@@ -23,20 +23,20 @@ R = TypeVar("R")
 
 
 class StepFunction(Generic[P, R]):
-    """A function marked with ``@step``. Awaited in a workflow it is a step of it; anywhere else it is the function."""
+    """A function marked with ``@step``. In a workflow a call is a step; anywhere else it is a plain call."""
 
     def __init__(self, function: Callable[P, Any], *, name: str, attempts: int | None, timeout_s: float | None) -> None:
         is_async = inspect.iscoroutinefunction(function)
         if not is_async and not _is_plain(function):
             raise DeclarationError(
-                f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)"
+                f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)."
             )
         if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
             raise DeclarationError(f"{function.__qualname__} needs attempts of at least 1 and a positive timeout_s.")
         if timeout_s is not None and not is_async:
             raise DeclarationError(
                 f"{function.__qualname__} cannot have timeout_s, because a plain def runs in a thread, which cannot be "
-                "interrupted. Set a timeout on the library that it calls, or make it async"
+                "interrupted. Set a timeout on the library that it calls, or make it async."
             )
         self.function: Callable[P, Any] = function
         self.name = name or function.__name__

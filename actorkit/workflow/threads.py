@@ -1,4 +1,4 @@
-"""The thread pool (a shell) in which the plain ``def`` steps of one system run."""
+"""The thread pool in which the plain ``def`` steps of one system run."""
 
 from __future__ import annotations
 

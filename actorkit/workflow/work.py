@@ -37,7 +37,7 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
 
 
 class FunctionCall(msgspec.Struct, frozen=True):
-    """A step that is a function outside of the body."""
+    """A step that runs a function outside of the workflow function."""
 
     begin: Callable[[], Coroutine[Any, Any, Any]]
     attempts: int | None = None
@@ -65,7 +65,7 @@ Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | Relay | Wait
 
 
 class Step(Generic[T]):
-    """Something that the body waits for, or has stopped waiting for."""
+    """Something that the workflow function waits for, or has stopped waiting for."""
 
     __slots__ = (
         "asked_at",
@@ -156,7 +156,7 @@ class Step(Generic[T]):
 
     @property
     def surely_refused(self) -> bool:
-        """True if it has not happened: one that has failed too often may have."""
+        """True if the step certainly had no effect. A step that has used up its attempts may have had one."""
         outcome = self.outcome
         return (
             outcome is not None
@@ -165,7 +165,7 @@ class Step(Generic[T]):
         )
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
-        """True if the outcome comes again as it was, however often the step is begun again."""
+        """True if the step has the same outcome however often it is started."""
         if not self.is_command:
             return False
         return not outcome.refusal or stored_refusal(outcome.refusal).remembered

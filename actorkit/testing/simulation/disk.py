@@ -160,4 +160,4 @@ def _now(coroutine: Coroutine[Any, Any, T]) -> T:
         result: T = done.value
         return result
     coroutine.close()
-    raise AssertionError("the memory journal has waited for something")
+    raise AssertionError("The memory journal suspended, but the simulated disk needs it to answer at once.")
