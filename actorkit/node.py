@@ -44,7 +44,6 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.known_forms import KnownForms, read_forms
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.published import Published
 from actorkit.persistence.services import Counters, EntityServices
 from actorkit.persistence.snapshot_writer import SnapshotWriter
@@ -666,7 +665,7 @@ class ActorSystem:
 
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0
-    ) -> AsyncGenerator[EventEnvelope[E | Deleted], None]:
+    ) -> AsyncGenerator[EventEnvelope[E], None]:
         """Follows one entity: yields its stored events, then each new one as soon as it is committed.
 
         It works on any node, does not activate the entity, and continues through fail-overs and outages of the

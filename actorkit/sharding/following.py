@@ -18,6 +18,7 @@ from actorkit import call_context
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
 from actorkit.journal.protocols import Append, Journal, Recorded
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import decode_metadata
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
@@ -46,13 +47,13 @@ class EventEnvelope(Generic[E_co]):
 
     Attributes:
         version: The entity's version after this event. Pass it as `after` to resume. Versions can have gaps.
-        event: The event, upcast to its current class.
+        event: The event, upcast to its current class, or `Deleted`.
         time: When the command ran, in UTC.
         context: What the caller attached with `actorkit.context`.
     """
 
     version: int
-    event: E_co
+    event: E_co | Deleted
     time: datetime
     context: dict[str, str]
 

@@ -1,8 +1,9 @@
 """The synchronous client, followed events and sealed values keep their types."""
 
+from contextlib import aclosing
 from typing import assert_type
 
-from actorkit import ActorSystem, Client, Event, PersistentActor, Sealed, State, Vault, applies, command
+from actorkit import ActorSystem, Client, Deleted, Event, PersistentActor, Sealed, State, Vault, applies, command
 
 
 class Added(Event):
@@ -33,6 +34,8 @@ def synchronous(client: Client) -> None:
 async def asynchronous(system: ActorSystem, vault: Vault, name: str) -> None:
     async for each in system.events(Adder, "a"):
         print(each.event.missing)  # error
+    async with aclosing(system.events(Adder, "a")) as events:
+        assert_type((await anext(events)).event, Added | Deleted)
     assert_type(await vault.open(await vault.seal("s", name)), str | None)
     number: Sealed[int] = await vault.seal("s", name)  # error
     print(number)
