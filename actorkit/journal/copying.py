@@ -76,6 +76,8 @@ async def copy_journal(
             await target.add_rows("record", rows)
             done += len(rows)
             progress("copied", done, total)
+    if done < total:  # Removed records leave positions that have no row.
+        progress("copied", total, total)
     if users:
         return False
     await target.clear_rows()
@@ -132,25 +134,24 @@ async def _compare(
     done, total = 0, sum(shard.head for shard in shards)
     for shard in shards:
         first = (shard.shard, 0)
-        done += await _compare_rows(_log(source, shard.shard), _log(target, shard.shard), first, f"shard {first[0]}")
+        await _compare_rows(_log(source, shard.shard), _log(target, shard.shard), first, f"shard {first[0]}")
+        done += shard.head
         progress("compared", done, total)
     for table, first in tables.items():
         await _compare_rows(_table(source, table), _table(target, table), first, table)
 
 
-async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) -> int:
-    """Counts the rows, which are the same on both sides."""
-    count, last = 0, first
+async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) -> None:
+    """Raises ``JournalCorrupt`` unless the rows are the same on both sides."""
+    last = first
     async for after, rows in _pages(read, first, len(first)):
         if await read_copy(after, len(rows)) != rows:
             raise JournalCorrupt(
                 f"The copy differs from the journal in {name}, after {after}. Delete the copy, and copy again."
             )
-        count += len(rows)
         last = rows[-1][: len(first)]
     if await read_copy(last, 1):
         raise JournalCorrupt(f"The copy has more rows than the journal in {name}. Delete the copy, and copy again.")
-    return count
 
 
 async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row, Sequence[Row]]]:
