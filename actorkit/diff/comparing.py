@@ -6,6 +6,7 @@ Each entity and run is pinned to the version that it has when its batch is liste
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from functools import reduce
 from operator import getitem
@@ -96,6 +97,7 @@ class Comparison:
         self._browser = browser_of(store)
         self._before, self._after = before, after
         self._types, self._ignored = set(types), set(ignored)
+        self._models = frozenset(before.code.models).intersection(after.code.models)
         self._limit = limit
         self._progress = progress
         self._report = Report()
@@ -119,6 +121,11 @@ class Comparison:
         report.problems += [
             f"A node would refuse to start: {each}" for each in new.problems if each not in old.problems
         ]
+        if old.problems:
+            report.notes.append(
+                f"The start-up checks are incomplete, because {self._before.name} fails them too ({old.problems[0]}). "
+                "Name all modules with --app."
+            )
         for type in types:
             if type not in (new.workflows if type in old.workflows else new.entities):
                 report.problems.append(f"{self._after.name} does not define {type}, which the journal has.")
@@ -137,7 +144,7 @@ class Comparison:
                 f"Not compared, since only one revision has them: {type}.{f', {type}.'.join(one_sided)}."
             )
         async for batch in self._batches(type):
-            folded = await self._fold(Fold(type, fields, {stream: [version] for stream, version in batch.items()}))
+            folded = await self._fold(type, fields, {stream: [version] for stream, version in batch.items()})
             for (stream, version), (one,), (other,) in zip(batch.items(), *folded, strict=True):
                 unreadable += bool(one.error) and not _differ(one, other)
                 if _differ(one, other):
@@ -162,7 +169,10 @@ class Comparison:
                     yield batch
                     batch, events = {}, 0
 
-    async def _fold(self, request: Fold) -> tuple[list[list[Folded]], list[list[Folded]]]:
+    async def _fold(
+        self, type: str, fields: list[str], versions: dict[str, list[int]]
+    ) -> tuple[list[list[Folded]], list[list[Folded]]]:
+        request = Fold(type, fields, versions, self._models)
         asked = (each.ask(request, list[list[Folded]]) for each in (self._before, self._after))
         one, other = await asyncio.gather(*asked, return_exceptions=True)
         if isinstance(one, BaseException):
@@ -175,11 +185,11 @@ class Comparison:
         self, type: str, fields: list[str], stream: str, version: int, one: Folded, other: Folded
     ) -> EntityDifference:
         """Narrows down where the states part. Comparing large states after each event would take quadratic time."""
-        same = max(await newest_origin(self._store, stream, version, None) - 1, 0) - 1
+        same = await newest_origin(self._store, stream, version, None) - 1
         probes = min(max(_PROBES_BYTES // max(len(one.state), len(other.state), 1), _PROBES_MIN), _PROBES_MAX)
         while version - same > 1:
             versions = list(range(version - 1, same, -((version - same) // probes + 1)))[::-1]
-            (ones,), (others,) = await self._fold(Fold(type, fields, {stream: versions}))
+            (ones,), (others,) = await self._fold(type, fields, {stream: versions})
             for probe, before, after in zip(versions, ones, others, strict=True):
                 if _differ(before, after):
                     version, one, other = probe, before, after
@@ -198,7 +208,8 @@ class Comparison:
             runs: dict[str, Situation] = {}
             for entry in entries:
                 found = await recover(self._store, entity_type_of(RunHistory), entry.stream, page_events=_PAGE_EVENTS)
-                if not (situation := situation_of(found.state, found.sequence)).is_over:
+                # A run without a phase has been removed since it was listed.
+                if found.state.phase and not (situation := situation_of(found.state, found.sequence)).is_over:
                     runs[entry.stream] = situation
             reasons = await self._after.ask(Replay(workflow, runs), list[str])
             held = {stream: why for stream, why in zip(runs, reasons, strict=True) if why}
@@ -223,7 +234,7 @@ def _differ(one: Folded, other: Folded) -> bool:
 
 def _differences(one: Folded, other: Folded) -> Iterator[tuple[str, str, str]]:
     """Yields the path of each field that differs, with both values."""
-    before, after = (with_sealed_hidden(msgspec.json.decode(each.state)) for each in (one, other))
+    before, after = (with_sealed_hidden(json.loads(each.state)) for each in (one, other))
     for change in changes(before, after):
         # The indexes of insertions and removals mean different things on the two sides.
         is_in_list = change.op in ("insert", "remove") and isinstance(change.path[-1], int)

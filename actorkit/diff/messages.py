@@ -19,6 +19,8 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
     journal: str
     root: str
     """The directory that holds the revision."""
+    directory: str
+    """The revision's working directory."""
     path: list[str]
     """Directories to import from."""
     checkout: str
@@ -34,6 +36,8 @@ class Loaded(msgspec.Struct, frozen=True):
     """The fields of each entity type's state."""
     workflows: list[str] = []
     built_in: list[str] = []
+    models: list[str] = []
+    """The names of its Pydantic models."""
     problems: list[str] = []
     """Why a node with this code would refuse to start."""
     not_imported: list[str] = []
@@ -47,6 +51,8 @@ class Fold(msgspec.Struct, frozen=True, tag_field="request"):
     fields: list[str]
     versions: dict[str, list[int]]
     """Ascending, by stream."""
+    models: frozenset[str]
+    """The Pydantic models whose class counts as part of a value. The others may have been renamed."""
 
 
 class Folded(msgspec.Struct, frozen=True, array_like=True):

@@ -94,6 +94,7 @@ def _locate(name: str, scratch: Path, journal: str, modules: list[str]) -> Load:
         for command in (("read-tree", "--no-sparse-checkout", tree), ("checkout-index", "--all", f"--prefix={root}/")):
             if _git("-C", checkout, *command, environment=index) is None:
                 raise ConfigurationError(f"Git cannot check out {name}. Check it out yourself, and give the directory.")
+        _link_ignored(Path(checkout), root)
         here = root / Path.cwd().resolve().relative_to(Path(checkout).resolve())
     elif Path(name).is_dir():
         here = root = Path(name).resolve()
@@ -104,7 +105,18 @@ def _locate(name: str, scratch: Path, journal: str, modules: list[str]) -> Load:
             f"{name!r} is neither a directory nor a Git revision here. In a shallow clone, fetch the revision first."
         )
     path = list(dict.fromkeys(map(str, (here, here / "src", root, root / "src"))))
-    return Load(journal, str(root), path, str(Path(checkout).resolve()) if checkout else "", modules)
+    directory = here if here.is_dir() else root
+    return Load(journal, str(root), str(directory), path, str(Path(checkout).resolve()) if checkout else "", modules)
+
+
+def _link_ignored(checkout: Path, root: Path) -> None:
+    """Gives a revision the files that Git ignores, such as ``.env`` and generated modules, which its imports need."""
+    listed = _git("-C", str(checkout), "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
+    for name in filter(None, (listed or "").split("\0")):
+        link = root / name
+        if "__pycache__" not in Path(name).parts and link.parent.resolve().is_relative_to(root):
+            with suppress(OSError):  # The revision has this file, or lacks its directory.
+                link.symlink_to(checkout / name)
 
 
 def _git(*arguments: str, environment: dict[str, str] | None = None) -> str | None:

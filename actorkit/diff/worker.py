@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import signal
+import site
 import sys
+import sysconfig
 from bisect import bisect_right
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -19,11 +23,15 @@ from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Rep
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
 from actorkit.ids import PersistenceId
+from actorkit.journal.archive.loading import LOCATION_VARIABLE
+from actorkit.journal.archive.locations import parse_location
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence import models
+from actorkit.persistence.built_in import BUILT_IN
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_forms import modules_of, read_forms
+from actorkit.persistence.model_types import name_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.execution import Execution, Failed, Unfit
@@ -69,7 +77,23 @@ def _serve(requests: BinaryIO, replies: BinaryIO, runner: asyncio.Runner) -> Non
 
 def _import(request: Load, modules: list[str]) -> list[str]:
     """Imports the revision's modules. Returns those that the journal names and the revision lacks."""
-    sys.path[:0] = request.path
+    if archive := os.environ.get(LOCATION_VARIABLE):
+        os.environ[LOCATION_VARIABLE] = str(parse_location(archive))  # A relative path would change its meaning.
+    os.chdir(request.directory)
+    # Not sys.prefix, which may contain the working tree, as /usr contains /usr/src/app.
+    installed = (sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"), *site.getsitepackages())
+    allowed = [_ACTORKIT, Path(request.root), *(Path(each).resolve() for each in installed)]
+
+    def is_in_working_tree(path: Path) -> bool:
+        return (
+            bool(request.checkout)
+            and path.is_relative_to(request.checkout)
+            and not any(map(path.is_relative_to, allowed))
+        )
+
+    # Editable installs and PYTHONPATH name directories of the working tree. The revision has its own.
+    editable = filter(is_in_working_tree, [Path(each).resolve() for each in sys.path])
+    sys.path[:0] = [*request.path, *(str(request.root / each.relative_to(request.checkout)) for each in editable)]
     lacking: list[str] = []
     for name in modules:
         try:
@@ -80,8 +104,8 @@ def _import(request: Load, modules: list[str]) -> list[str]:
             lacking.append(name)
     for name, module in list(sys.modules.items()):
         file = _file_of(module)
-        is_library = any(file.is_relative_to(each) for each in (_ACTORKIT, Path(sys.prefix).resolve(), request.root))
-        if request.checkout and file.is_relative_to(request.checkout) and not is_library:
+        # An ignored file is a link from the revision to the working tree.
+        if not file.is_relative_to(request.root) and is_in_working_tree(file.resolve()):
             raise ConfigurationError(
                 f"{name} was imported from the working tree ({file}), not from the revision. Run the command in the "
                 "directory that contains the top-level package, and commit the file if it is new."
@@ -90,7 +114,17 @@ def _import(request: Load, modules: list[str]) -> list[str]:
 
 
 def _file_of(module: Any) -> Path:
-    return Path(getattr(module, "__dict__", {}).get("__file__") or os.sep).resolve()
+    return Path(getattr(module, "__dict__", {}).get("__file__") or os.sep)
+
+
+def _model_names() -> list[str]:
+    def below(cls: type[Any]) -> Iterator[str]:
+        for each in cls.__subclasses__():
+            yield name_of(each)
+            yield from below(each)
+
+    pydantic = sys.modules.get("pydantic")
+    return [] if pydantic is None else sorted({*below(pydantic.BaseModel)})
 
 
 class _Worker:
@@ -106,13 +140,13 @@ class _Worker:
         return request.modules or list(dict.fromkeys(named))
 
     async def loaded(self, request: Load, lacking: list[str]) -> Loaded:
-        declared, found = declared_types(()), Loaded(not_imported=lacking)
+        declared, found = declared_types(()), Loaded(built_in=[*BUILT_IN], models=_model_names(), not_imported=lacking)
         for name, entity_type in declared.items():
             if entity_type is None:
                 raise ConfigurationError(f"Several classes are named {name!r}. Select one module with --app.")
             workflow = _workflow_of(entity_type)
             module = entity_type.cls.__module__ if workflow is None else workflow.function.__module__
-            file = _file_of(sys.modules.get(module))
+            file = _file_of(sys.modules.get(module)).resolve()
             if file.is_relative_to(_ACTORKIT):
                 found.built_in.append(name)
             elif file.is_relative_to(request.root):
@@ -131,12 +165,12 @@ class _Worker:
         entity_type = self._types[request.type]
         starts = await self._store.read_starts(list(request.versions), limit=_PAGE_EVENTS)
         return [
-            await self._states(entity_type, request.fields, stream, versions, start.events)
+            await self._states(entity_type, request, stream, versions, start.events)
             for (stream, versions), start in zip(request.versions.items(), starts, strict=True)
         ]
 
     async def _states(
-        self, entity_type: EntityType, fields: list[str], stream: str, versions: list[int], page: EventPage | None
+        self, entity_type: EntityType, request: Fold, stream: str, versions: list[int], page: EventPage | None
     ) -> list[Folded]:
         """Folds from the events alone. Snapshots were made by other code."""
         state, at = entity_type.new_state(), 0
@@ -154,7 +188,7 @@ class _Worker:
                         raise ConfigurationError(f"{stream} has lost version {version} meanwhile. Run the diff again.")
                     entity_type.fold_page(state, stream, events, at)
                     at = events.sequences[-1]
-                found.append(Folded(_as_json({name: getattr(state, name) for name in fields})))
+                found.append(Folded(_as_json({name: getattr(state, name) for name in request.fields}, request.models)))
         except EventError as error:
             found += [Folded(b"", storable(str(error)), error.sequence)] * (len(versions) - len(found))
         return found
@@ -189,18 +223,25 @@ def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:
     return workflow if issubclass(entity_type.cls, RunHistory) else None
 
 
-def _as_json(fields: dict[str, Any]) -> bytes:
+def _as_json(fields: dict[str, Any], named: Collection[str]) -> bytes:
     """Sorts sets where it can. The others have the same order in both processes, which share a hash seed."""
-    with suppress(TypeError):
-        return msgspec.json.encode(msgspec.to_builtins(fields, str_keys=True, enc_hook=_shown, order="deterministic"))
+    as_builtins = partial(msgspec.to_builtins, fields, str_keys=True, enc_hook=partial(_shown, named))
     try:
-        return msgspec.json.encode(msgspec.to_builtins(fields, str_keys=True, enc_hook=_shown))
-    except TypeError:  # A map has tuples or records as keys.
-        return msgspec.json.encode({name: repr(value) for name, value in fields.items()})
+        plain = as_builtins(order="deterministic")
+    except TypeError:
+        try:
+            plain = as_builtins()
+        except TypeError:  # A map has tuples or records as keys.
+            plain = {name: repr(value) for name, value in fields.items()}
+    data = msgspec.json.encode(plain)
+    # msgspec also writes infinities and NaN as null.
+    return json.dumps(plain).encode() if b"null" in data else data
 
 
-def _shown(value: Any) -> Any:
+def _shown(named: Collection[str], value: Any) -> Any:
     try:
-        return models.shown(value)
+        shown = models.shown(value)
     except TypeError:
         return repr(value)
+    name = name_of(value.__class__)
+    return {**shown, models.CLASS_KEY: name} if name in named and not value.__pydantic_root_model__ else shown
