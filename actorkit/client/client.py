@@ -195,6 +195,7 @@ class Client:
             try:
                 while taken := session.wait(take(), timeout_s):
                     yield taken[0]
+                session.check_open()  # A stopping system ends its streams, although they are not complete.
             finally:
                 with suppress(ConnectionError):
                     session.submit(close())
@@ -215,8 +216,8 @@ class Client:
     def close(self) -> None:
         """Disconnects, after the commands in progress have finished. A later call connects again.
 
-        This also happens when the process exits normally. Other threads that wait for a run get a
-        `ConnectionError`.
+        This also happens when the process exits normally. Other threads that wait for a run or a stream get
+        a `ConnectionError`.
         """
         self._sessions.close()
 

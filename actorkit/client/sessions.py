@@ -90,6 +90,11 @@ class Session(threading.Thread):
                 self.stop()
             return self._stopping.done()
 
+    def check_open(self) -> None:
+        """Raises ``ConnectionError`` if the session is stopping."""
+        if self._stopping.done():
+            raise ConnectionError(_CLOSED)
+
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Starts a task on the loop, with the caller's context variables."""
         try:

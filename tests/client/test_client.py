@@ -172,6 +172,14 @@ def test_closing_wakes_a_waiting_thread_and_leaves_no_thread_behind(client):
     assert client(run.result()) == "Hi Ann"
 
 
+def test_a_stream_that_closing_cuts_short_does_not_look_complete(client):
+    with ThreadPoolExecutor(1) as threads:
+        following = threads.submit(list, client.events(ClientCard, "quiet"))
+        until(lambda: client.run(lambda system: system._following._feeds))
+        client.close()
+        assert isinstance(following.exception(60), ConnectionError)
+
+
 def test_without_a_node_the_error_says_so(tmp_path):
     with Client(f"sqlite:///{tmp_path}/journal.db") as client, pytest.raises(Unavailable, match="owns"):
         client(client.get(ClientCard, "c").count.options(deadline_s=1)())
