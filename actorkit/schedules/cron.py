@@ -9,12 +9,13 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cache
 from itertools import takewhile
-from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, get_args
+from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast, get_args
 
 import msgspec
 
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.encoding import check_size
+from actorkit.persistence.models import dumped
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run import digest_of
 
@@ -142,7 +143,9 @@ class Cron:
         check_size(f"the scheduled arguments of {workflow.name}", arguments, _ARGUMENTS_MAX_BYTES)
         fields = " ".join(self.expression.split()), self.zone, self.overlap, self.catch_up, workflow.name
         # The encoded arguments would not do for the digest: the order of a set differs between processes.
-        return SchedulePlan(*fields, arguments, digest_of((*fields, list(members), bound[1:])))
+        # Nor would the values alone: their digest leaves out fields at their default, and the class of a model.
+        digest = digest_of((*fields, list(members), bound[1:], _contents(bound[1:])))
+        return SchedulePlan(*fields, arguments, digest)
 
 
 def with_tick(workflow: Workflow[..., Any], arguments: bytes, tick: datetime) -> bytes:
@@ -230,6 +233,23 @@ def _zone(name: str) -> tzinfo:
             f"The time zone {name!r:.60} is unknown. Use an IANA name such as 'Europe/Berlin'. If the name is right, "
             "install the package tzdata."
         ) from None
+
+
+def _contents(values: object) -> bytes:
+    """Return everything that is stored of the values, in an order that is the same in every process."""
+
+    def unordered(part: Any) -> bytes:
+        if isinstance(part, dict):
+            part = [(unordered(key), unordered(each)) for key, each in cast("dict[Any, Any]", part).items()]
+            return msgspec.msgpack.encode(sorted(part))
+        if isinstance(part, list | tuple):
+            return msgspec.msgpack.encode(sorted(map(unordered, cast("list[Any]", part))))
+        return msgspec.msgpack.encode(part)
+
+    try:
+        return unordered(msgspec.to_builtins(values, enc_hook=dumped))
+    except TypeError:
+        return b""  # A dict has records as keys.
 
 
 def _members(arguments: bytes) -> dict[str, msgspec.Raw]:

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
 from zoneinfo import ZoneInfo
@@ -10,6 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from pydantic import BaseModel
 
 from actorkit import Cron, Run, workflow
 from actorkit.errors import ConfigurationError
@@ -135,6 +137,35 @@ def test_arguments_that_do_not_fit_fail_at_once():
     for what, *args in [(cron_tagged,), (cron_tagged, 3), (cron_tickless,), (print,), (cron_tagged, {"x" * 300_000})]:
         with pytest.raises(TypeError):
             Cron("@daily").runs(what, *args)
+
+
+class ByMail(BaseModel):
+    to: str
+
+
+class ByChat(BaseModel):
+    to: str
+
+
+@workflow
+async def cron_notify(run: Run, tick: datetime, how: ByMail | ByChat) -> None: ...
+
+
+def test_another_member_of_a_union_is_another_plan():
+    mail, same, chat = (Cron("@daily").runs(cron_notify, how(to="ann")) for how in (ByMail, ByMail, ByChat))
+    assert mail.digest == same.digest != chat.digest
+
+
+def test_a_release_that_changes_the_default_of_a_field_changes_the_plan():
+    def plan(rows):
+        options = make_dataclass("Options", [("rows", int, rows)])
+
+        async def cron_export(run, tick, options): ...
+
+        cron_export.__annotations__ = {"run": Run, "tick": datetime, "options": options, "return": None}
+        return Cron("@daily").runs(workflow(cron_export), options())
+
+    assert plan(10).digest == plan(10).digest != plan(20).digest
 
 
 def digest():
