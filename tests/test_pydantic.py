@@ -437,6 +437,34 @@ def test_members_of_a_discriminated_union_have_different_digests():
     assert canonical(yes()) != canonical(no())
 
 
+def test_a_digest_does_not_depend_on_the_day_on_which_it_is_computed():
+    today = [date(2026, 1, 1)]
+    header = create_model("Header", day=(date, Field(default_factory=lambda: today[0])))
+    invoice = create_model("Invoice", header=(header, Field(default_factory=header)))
+    values = header(), invoice()
+    before = canonical(values)
+    today[0] = date(2026, 1, 2)
+    assert canonical(values) == before != canonical((header(), invoice()))
+
+
+def test_a_new_field_with_a_mutable_default_keeps_the_digest():
+    newer = model(a=int, tags=(list[str], Field(default_factory=list)), cash=(Cash, Field(default_factory=Cash)))
+    assert canonical(newer(a=1)) == canonical(model(a=int)(a=1))
+
+
+@pydantic.dataclasses.dataclass
+class Seat:
+    row: int = Field(default=1, ge=1)
+    id: UUID = Field(default_factory=uuid4)
+
+
+def test_a_pydantic_dataclass_with_fields_has_a_schema():
+    seat, form = Seat(), form_of(event_of(Seat))
+    assert stored(Seat, seat) == seat
+    assert misfits(form, stored_form(form)) == []
+    assert [each.field for each in misfits(form, stored_form(form_of(event_of(model(row=int)))))] == ["value.id"]
+
+
 def event_of(declared):
     event = msgspec.defstruct("Happened", [("value", declared)])
     Encoding(event, "no")

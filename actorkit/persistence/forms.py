@@ -24,7 +24,7 @@ import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
 from actorkit.persistence.events import Added
-from actorkit.persistence.model_types import Foreign, is_model
+from actorkit.persistence.model_types import Foreign, is_field_info, is_model
 from actorkit.persistence.models import CLASS_KEY, dumped, layout_of
 from actorkit.persistence.models import described as described_type
 
@@ -192,7 +192,8 @@ class _Description:
         struct = info if isinstance(info, inspect.StructType) else None
         array = tuple_like or (struct is not None and struct.array_like)
         fields = info.fields if array else sorted(info.fields, key=lambda field: field.encode_name)
-        defaults = {field.encode_name: _default(field) for field in fields if not field.required}
+        optional = [field for field in fields if not field.required and not is_field_info(field.default)]
+        defaults = {field.encode_name: _default(field) for field in optional}
         added = tuple(
             field.encode_name
             for field in fields

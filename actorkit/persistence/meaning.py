@@ -226,15 +226,30 @@ def canonical(value: Any) -> Any:
 def _canonical_model(model: Any) -> dict[Any, Any]:
     """The same as for a dataclass with these fields. A discriminator always counts, as the tag of a struct does."""
     layout = layout_of(model.__class__)
+    varying = _varying_defaults(model.__class__)
     meant: dict[Any, Any] = {}
     for name, default in sorted(fields_of(model.__class__)):
-        value, usual = getattr(model, name), default()
+        value, usual = getattr(model, name), NO_DEFAULT if name in varying else default()
         if name in layout.foreign:
             if value != usual:
                 meant[name] = canonical(layout.foreign[name].dump(value))
         elif (each := canonical(value)) != canonical(usual) or name in layout.constants:
             meant[name] = each
     return {**meant, **canonical(model.model_extra or {})}
+
+
+@cache
+def _varying_defaults(model: Any) -> frozenset[str]:
+    """The fields whose default may differ between calls, such as ``date.today``. A digest must not depend on it."""
+    generated = layout_of(model).generated
+    return frozenset(name for name, default in fields_of(model) if name in generated and _may_vary(default()))
+
+
+def _may_vary(generated: Any) -> bool:
+    """Collections and records have a factory because they are mutable. A single value has one because it varies."""
+    if is_model(generated.__class__):
+        return bool(_varying_defaults(generated.__class__))
+    return _within(generated) is None
 
 
 def _canonical_decimal(value: Decimal) -> Any:

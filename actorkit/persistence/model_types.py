@@ -25,7 +25,17 @@ from typing import (
 import msgspec
 from msgspec import NODEFAULT
 
-__all__ = ["Choice", "Foreign", "field_type", "generic_base", "is_model", "is_same_model", "name_of", "storable"]
+__all__ = [
+    "Choice",
+    "Foreign",
+    "field_type",
+    "generic_base",
+    "is_field_info",
+    "is_model",
+    "is_same_model",
+    "name_of",
+    "storable",
+]
 
 
 def _is_model(cls: Any) -> bool:
@@ -40,6 +50,12 @@ is_model: Final[Callable[[Any], bool]] = cache(_is_model)
 def is_same_model(one: Any, other: Any) -> bool:
     """True of ``Page`` and ``Page[Item]``, whose instances Pydantic treats as equal."""
     return is_model(one) and is_model(other) and generic_base(one) is generic_base(other)
+
+
+def is_field_info(default: Any) -> bool:
+    """True of ``pydantic.Field(...)``. In a dataclass, msgspec mistakes it for the default value."""
+    fields = sys.modules.get("pydantic.fields")
+    return fields is not None and isinstance(default, fields.FieldInfo)
 
 
 def generic_base(cls: Any) -> Any:

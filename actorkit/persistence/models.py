@@ -148,6 +148,8 @@ class Layout:
             if isinstance(field.type, inspect.LiteralType) and len(field.type.values) == 1
         )
         """Fields with one possible value, such as the discriminator of a union."""
+        self.generated = frozenset(name for name, field in cls.model_fields.items() if field.default_factory)
+        """Fields that have a ``default_factory``."""
 
     def _field(self, name: str, field: Any) -> tuple[str, Any, Any]:
         try:
