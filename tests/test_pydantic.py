@@ -420,6 +420,21 @@ def test_a_value_that_would_not_come_back_is_refused_by_name(declared, value, na
     assert "hunter2" not in str(caught.value)
 
 
+def test_a_path_stays_readable_after_its_file_is_gone(tmp_path):
+    file = tmp_path / "upload.csv"
+    file.touch()
+    upload = create_model(
+        "Upload",
+        file=(pydantic.FilePath, ...),
+        others=(list[pydantic.FilePath] | None, None),
+        folder=(Annotated[Path, pydantic.AfterValidator(lambda path: path / "out")], ...),
+    )
+    value, encoding = upload(file=file, others=[file], folder=tmp_path), Encoding(upload, "no")
+    data, _ = encoding.store(value)
+    file.unlink()
+    assert encoding.decode(data) == value
+
+
 def test_json_from_outside_is_validated():
     def place(self, order: Order, payment: Card | Cash) -> None: ...
 

@@ -35,6 +35,7 @@ __all__ = [
     "is_same_model",
     "name_of",
     "storable",
+    "without_validators",
 ]
 
 
@@ -200,6 +201,20 @@ def _plain_types() -> dict[Any, Any]:
         pydantic.AwareDatetime: Annotated[datetime, msgspec.Meta(tz=True)],
         pydantic.NaiveDatetime: Annotated[datetime, msgspec.Meta(tz=False)],
     }
+
+
+def without_validators(declared: Any) -> Any:
+    """Returns the type without its ``Annotated`` metadata, except where that has a serializer to go with it."""
+    import pydantic
+
+    origin, given = get_origin(declared), get_args(declared)
+    if origin is Annotated:
+        has_serializer = any(isinstance(each, pydantic.PlainSerializer | pydantic.WrapSerializer) for each in given)
+        return declared if has_serializer else without_validators(given[0])
+    parts = tuple(map(without_validators, given))
+    if all(part is before for part, before in zip(parts, given, strict=True)):
+        return declared
+    return cast("Any", Union)[parts] if origin in (Union, UnionType) else GenericAlias(origin, parts)
 
 
 def name_of(declared: Any) -> str:

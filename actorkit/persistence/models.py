@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from types import NoneType, UnionType
@@ -29,7 +30,15 @@ import msgspec
 from msgspec import NODEFAULT, inspect
 
 from actorkit.errors import DeclarationError
-from actorkit.persistence.model_types import Choice, Foreign, field_type, generic_base, is_model, name_of
+from actorkit.persistence.model_types import (
+    Choice,
+    Foreign,
+    field_type,
+    generic_base,
+    is_model,
+    name_of,
+    without_validators,
+)
 
 __all__ = [
     "CLASS_KEY",
@@ -177,10 +186,13 @@ class Layout:
         members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
         present = union[tuple(member for member in members if member is not NoneType)]
         whole = cast("Any", Annotated)[field.annotation, *field.metadata] if field.metadata else field.annotation
-        try:
-            adapter = pydantic.TypeAdapter[Any](whole)
-        except pydantic.PydanticUserError:
-            raise TypeError(f"Pydantic cannot serialize {name_of(present)}. Declare a type that it can") from None
+        # Checks such as that of ``FilePath`` must not run on reads. But some classes have a schema only by metadata.
+        for candidate in (without_validators(whole), whole):
+            with suppress(pydantic.PydanticUserError):
+                adapter = pydantic.TypeAdapter[Any](candidate)
+                break
+        else:
+            raise TypeError(f"Pydantic cannot serialize {name_of(present)}. Declare a type that it can")
         foreign = Foreign.of(name_of(present), whole, adapter)
         self.foreign[name] = foreign
         return union[foreign, None] if NoneType in members else foreign
