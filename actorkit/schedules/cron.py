@@ -240,8 +240,8 @@ def _contents(values: object) -> bytes:
 
     def unordered(part: Any) -> bytes:
         if isinstance(part, dict):
-            part = [(unordered(key), unordered(each)) for key, each in cast("dict[Any, Any]", part).items()]
-            return msgspec.msgpack.encode(sorted(part))
+            mapping: dict[Any, Any] = part  # pyright: ignore[reportUnknownVariableType]
+            return msgspec.msgpack.encode(sorted((unordered(key), unordered(each)) for key, each in mapping.items()))
         if isinstance(part, list | tuple):
             return msgspec.msgpack.encode(sorted(map(unordered, cast("list[Any]", part))))
         return msgspec.msgpack.encode(part)
