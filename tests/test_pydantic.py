@@ -272,7 +272,6 @@ BERLIN = datetime(2026, 7, 1, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))
         (RootModel[list[int]], [1, 2]),
         (Point, Point(1)),
     ],
-    ids=str,
 )
 def test_a_field_comes_back_equal_and_has_a_digest(declared, value):
     model = create_model("Holder", value=(declared, ...))
@@ -379,7 +378,6 @@ class Socket: ...
         (str, Field(exclude=True)),
         (Socket, ...),
     ],
-    ids=str,
 )
 def test_a_field_that_cannot_be_stored_is_refused_at_declaration(declared):
     inner = create_model("Login", __config__=ConfigDict(arbitrary_types_allowed=True), password=declared)
