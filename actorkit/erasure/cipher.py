@@ -107,10 +107,19 @@ def plaintext_of(value: Any, declared: Any) -> bytes:
             f"This {value.__class__.__name__} would not come back unchanged as {_name(declared)} and was not sealed. "
             "Pass its exact type, as in seal(subject, value, list[Address])."
         )
-    with suppress(TypeError):  # Only maps with text as keys can be sorted.
-        ordered = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=dumped, order="deterministic")
-        data = msgspec.msgpack.encode(ordered)
-    return bytes([_TYPES.index(declared) if declared in _TYPES else 0]) + data
+    return bytes([_TYPES.index(declared) if declared in _TYPES else 0]) + _sorted(value, _encoding(declared), data)
+
+
+def _sorted(value: Any, encoding: Encoding, data: bytes) -> bytes:
+    """Encodes the value again with its sets and maps sorted, if that reads back the same as ``data``."""
+    # A datetime keeps its UTC offset only as text, but where no type is declared, text would come back as text.
+    for kept in ((bytes,), (bytes, datetime)):
+        with suppress(TypeError, *UNDECODABLE):  # Only maps with text as keys can be sorted.
+            ordered = msgspec.to_builtins(value, builtin_types=kept, enc_hook=dumped, order="deterministic")
+            candidate = msgspec.msgpack.encode(ordered)
+            if encoding.decode(candidate) == encoding.decode(data):
+                return candidate
+    return data
 
 
 def value_of(plaintext: bytes, declared: Any) -> Any:

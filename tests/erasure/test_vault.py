@@ -293,3 +293,11 @@ def test_the_command_asks_first_refuses_a_typo_and_records_the_erasure(tmp_path)
     assert [each["reason"] for each in json.loads(cli("erasures", "--json").output)] == ["ticket [1]"]
     assert cli("erase", "anne", "--yes", "--force").exit_code == 0
     assert len(json.loads(cli("erasures", "--json").output)) == 2
+
+
+async def test_datetimes_in_plain_lists_and_dicts_open_as_datetimes(tmp_path):
+    born = datetime(1990, 5, 17, tzinfo=UTC)
+    async with Files(tmp_path).vault() as vault:
+        for value in ([born], {"name": "Ann", "born": born}, {born: 1}):
+            assert await vault.open(await vault.seal("ann", value)) == value
+        assert await vault.seal("ann", {"a": born, "b": 1}) == await vault.seal("ann", {"b": 1, "a": born})
