@@ -235,7 +235,11 @@ class ActorSystem:
         self.runner: Runner
         """Executes workflow runs on this node. For advanced use."""
         self.retention: Retention
-        """Removes the runs that `keep=` lets go. `await system.retention.sweep()` does so at once. For experts."""
+        """Removes the runs that `keep=` lets go. For advanced use.
+
+        `await system.retention.sweep()` does so at once, in the shards that this node serves. Just after the start it
+        serves none, so first await `system.served()`.
+        """
         self._ends: Ends
         self._following: Following
         self.clustering: Clustering

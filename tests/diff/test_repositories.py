@@ -113,3 +113,11 @@ def test_each_revision_uses_its_own_files(workspace, monkeypatch, edit, expected
     assert rows(report) == [("Payer/ann", *row) for row in expected]
     assert (report["runs_compared"], report["runs_held"], report["problems"], report["notes"]) == (1, 0, [], [])
     assert (workspace.root / ".env").exists()
+
+
+def test_a_note_says_that_missing_modules_weaken_the_start_up_checks(workspace, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", workspace.path)
+    workspace.edit()
+    result = workspace.run("--before=HEAD", "--app=rates", "--ignore=Payer", "--ignore=job")
+    assert result.exit_code == 0, result.output
+    assert "start-up checks are incomplete" in result.stdout
