@@ -59,7 +59,7 @@ def diff(
     timeout_s: float,
     as_json: bool,
 ) -> None:
-    """Replay the journal with two revisions of your code, and list what the new one would change.
+    """Compare two revisions of your code on the journal.
 
     It lists entities whose state would differ, and open runs that the new code would hold. It stores nothing and runs
     no step. The exit status is 0 without findings, 1 with findings, and 2 if the comparison failed.

@@ -40,9 +40,9 @@ _list = click.option(
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--force", is_flag=True, help="Record the erasure even if the vault has no key for SUBJECT.")
 def erase(subject: str, vault: str, list_url: str | None, reason: str, yes: bool, force: bool) -> None:
-    """Erase a person's sealed values by destroying their key.
+    """Erase the sealed values of a SUBJECT.
 
-    This cannot be undone. The vault records the time, your user name and the reason.
+    This destroys the subject's key, and cannot be undone. The vault records the time, your user name and the reason.
     """
     keys, shown = Vault(vault, erasures=list_url, create=False), printable(repr(subject))
 

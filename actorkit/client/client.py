@@ -24,7 +24,6 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
-from actorkit.persistence.origins import Deleted
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.execution import Follower
@@ -202,7 +201,7 @@ class Client:
 
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0, timeout_s: float | None = None
-    ) -> Generator[EventEnvelope[E | Deleted], None, None]:
+    ) -> Generator[EventEnvelope[E], None, None]:
         """Follows the events of an entity. It yields and raises the same as `ActorSystem.events`.
 
         Args:

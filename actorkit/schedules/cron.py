@@ -134,7 +134,7 @@ class Cron:
             bound = workflow.signature.bind((_ANY_TICK, *args), kwargs)
         except TypeError as error:
             raise TypeError(
-                f"{error}. A scheduled workflow takes the tick first, as in "
+                f"{str(error).rstrip('.')}. Note that a scheduled workflow takes the tick first, as in "
                 f"`async def {workflow.name}(run: Run, tick: datetime, ...)`, and then the arguments of runs()."
             ) from error
         members = _members(workflow.signature.encode(bound))

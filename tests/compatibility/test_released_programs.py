@@ -89,7 +89,7 @@ async def test_the_service_port_has_its_former_routes_behind_tokens(tmp_path):
 
     async with serving(settings(tmp_path, http_tokens=clients, operator_tokens=operators), token="client") as client:
         address = client.node.http_address
-        assert "answers 401" in (await command("members", address)).stderr
+        assert "status 401" in (await command("members", address)).stderr
         members = await command("members", address, "--json", "--token-file", clients)
         assert [member["name"] for member in json.loads(members.stdout)["members"]] == ["n1"]
         assert "DeprecationWarning" in members.stderr
@@ -99,7 +99,7 @@ async def test_the_service_port_has_its_former_routes_behind_tokens(tmp_path):
             session.get(f"{client.base}/metrics") as metrics,
         ):
             assert 'problem="unauthenticated",route="/cluster/members",status="401"} 1.0' in await metrics.text()
-        assert "answers 401" in (await command("drain", address, "--token-file", clients)).stderr
+        assert "status 401" in (await command("drain", address, "--token-file", clients)).stderr
         assert not client.node.leave_requested.is_set()
         assert (await command("drain", address, "--token-file", operators, "--no-wait")).exit_code == 0
         assert client.node.leave_requested.is_set()
