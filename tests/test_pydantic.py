@@ -433,6 +433,20 @@ def test_a_path_stays_readable_after_its_file_is_gone(tmp_path):
     assert encoding.decode(data) == value
 
 
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        (Line, GiftLine(sku="a", wrapping="red")),
+        (Line, Line.model_construct(sku="a", count=True)),
+        (Cached, with_token()),
+    ],
+)
+def test_a_flat_model_in_an_event_is_checked_as_closely(declared, value):
+    event = event_of(declared)
+    with pytest.raises(TypeError):
+        stored(event, event(value))
+
+
 def test_json_from_outside_is_validated():
     def place(self, order: Order, payment: Card | Cash) -> None: ...
 

@@ -41,7 +41,7 @@ def trace(id: str, limit: int, as_json: bool, journal: str) -> None:
         if lineage is None:
             raise click.ClickException(
                 f"The journal has no event, entity, run or request {id!r}. An event is TYPE/ID/VERSION. A request is "
-                "found if a command has stored something inside actorkit.context(request=...)."
+                "found if a command has stored something inside actorkit.context(request=...) that is not archived."
             )
         click.echo(printable_json(lineage) if as_json else "\n".join(map(printable, _lines(lineage))))
 

@@ -20,8 +20,8 @@ from msgspec import inspect
 
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.persistence.meaning import altered, fields_of, is_deeper_than, parts_of
-from actorkit.persistence.model_types import Foreign, storable
-from actorkit.persistence.models import dumped, loaded, parts_of_type
+from actorkit.persistence.model_types import Foreign, is_model, storable
+from actorkit.persistence.models import dumped, layout_of, loaded, parts_of_type
 
 __all__ = [
     "CONTENT_MAX_BYTES",
@@ -291,13 +291,21 @@ def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bo
 def _classes_kept_exactly(info: inspect.Type) -> frozenset[type[Any]]:
     """The classes whose direct instances are as they were if they equal what has come back."""
     if isinstance(info, inspect.StructType):
-        return frozenset((info.cls,) if all(_is_exact(field.type) for field in info.fields) else ())
+        return frozenset((info.cls,) if all(_is_exact(field.type, models=True) for field in info.fields) else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
 
 
-def _is_exact(info: inspect.Type) -> bool:
+def _is_exact(info: inspect.Type, *, models: bool = False) -> bool:
     parts = info.types if isinstance(info, inspect.UnionType) else (info,)
-    return all(isinstance(part, _EXACT) for part in parts)
+    return all(isinstance(part, _EXACT) or (models and _is_exact_model(part)) for part in parts)
+
+
+def _is_exact_model(info: inspect.Type) -> bool:
+    """True of a Pydantic model whose ``==`` compares its class and all that it holds, which is only exact values."""
+    if not isinstance(info, inspect.CustomType) or not is_model(info.cls):
+        return False
+    layout = layout_of(info.cls)
+    return layout.has_plain_equality and all(_is_exact(field.type) for field in layout.info.fields)
 
 
 def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:

@@ -145,6 +145,7 @@ class Layout:
         self._names: tuple[str, ...] = tuple(cls.model_fields)
         self._all = frozenset(self._names)
         self._keeps_extra = cls.model_config.get("extra") == "allow"
+        self.has_plain_equality: bool = cls.__eq__ is pydantic.BaseModel.__eq__ and not self._keeps_extra
         self._has_post_init = cls.model_post_init is not pydantic.BaseModel.model_post_init
         fields = [self._field(name, field) for name, field in cls.model_fields.items()]
         self._struct = msgspec.defstruct(self.tag, fields, kw_only=True)
