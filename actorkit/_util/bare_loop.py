@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from concurrent.futures import Executor
 from enum import Enum
-from typing import Any, TypeVar, TypeVarTuple, Unpack
+from typing import Any
 
 __all__ = ["BareLoop", "InlineExecutor", "Reach"]
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 
 class Reach(Enum):
@@ -45,11 +41,13 @@ class BareLoop(asyncio.AbstractEventLoop):
         """The error for whoever asks for something that there is not."""
         raise NotImplementedError
 
-    def run_in_executor(self, executor: Any, func: Callable[[Unpack[Ts]], T], *args: *Ts) -> asyncio.Future[T]:
-        if not isinstance(executor, InlineExecutor):
+    def run_in_executor(self, *args: Any, **kwargs: Any) -> Any:
+        """Calls the function at once if the executor is an ``InlineExecutor``, and refuses any other call."""
+        if not args or not isinstance(args[0], InlineExecutor):
             raise self.refusal("loop.run_in_executor", Reach.THREADS)
+        _, function, *arguments = args
         future = self.create_future()
-        future.set_result(func(*args))
+        future.set_result(function(*arguments))
         return future
 
     call_soon_threadsafe = _refused("call_soon_threadsafe", Reach.THREADS)
