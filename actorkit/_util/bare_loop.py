@@ -41,7 +41,7 @@ class BareLoop(asyncio.AbstractEventLoop):
         """The error for whoever asks for something that there is not."""
         raise NotImplementedError
 
-    def run_in_executor(self, *args: Any, **kwargs: Any) -> Any:
+    def _run_inline(self, *args: Any, **kwargs: Any) -> Any:
         """Calls the function at once if the executor is an ``InlineExecutor``, and refuses any other call."""
         if not args or not isinstance(args[0], InlineExecutor):
             raise self.refusal("loop.run_in_executor", Reach.THREADS)
@@ -50,6 +50,7 @@ class BareLoop(asyncio.AbstractEventLoop):
         future.set_result(function(*arguments))
         return future
 
+    run_in_executor: Any = _run_inline
     call_soon_threadsafe = _refused("call_soon_threadsafe", Reach.THREADS)
     set_default_executor = _refused("set_default_executor", Reach.THREADS)
     getaddrinfo = _refused("getaddrinfo", Reach.SOCKETS)
