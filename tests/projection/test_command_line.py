@@ -34,7 +34,7 @@ async def test_projections_run_and_are_watched_apart(tmp_path: Path) -> None:
         await asyncio.gather(*(system.get(Order, str(number)).place("ann", 1) for number in range(100)))
         running = await begin("run", table, several)
         assert running.stdout is not None
-        assert b"follow" in await running.stdout.readline()
+        assert b"test_projections:Sales" in await running.stdout.readline()
         for name in ("order_history", "sales"):
             out, _ = await (await begin("wait", name)).communicate()
             assert out == f"{name} 1 has caught up.\n".encode()
@@ -55,4 +55,4 @@ async def test_projections_run_and_are_watched_apart(tmp_path: Path) -> None:
         assert (await running.communicate())[1] == b""
         assert running.returncode == 0
     _, error = await (await begin("run", "nowhere:Nothing")).communicate()
-    assert b"nowhere:Nothing is not there" in error
+    assert b"Cannot import nowhere:Nothing" in error
