@@ -48,7 +48,7 @@ async def test_history_state_verify_and_projections_work_on_a_standby(pair, tmp_
 
         history = await cli("history", "wallet/ann", "--json", "--journal", url)
         assert [json.loads(line)["state"]["balance"] for line in history.stdout.splitlines()] == [1, 3]
-        assert (await cli("journal", "verify", url)).stdout.startswith("2 records")
+        assert (await cli("journal", "verify", url)).stdout.startswith("Checked 2 records")
         with pytest.raises(JournalUnavailable, match="standby"):
             await ActorSystem(standby).start()
 
