@@ -178,7 +178,7 @@ async def test_modules_come_from_where_they_come_from_here(
     monkeypatch.setattr(sqlite_process, "_MAIN", sqlite_process._MAIN.partition("from")[0] + program)
     process = sqlite_process.AppendProcess(str(file), SqliteSettings(), sqlite_process._command(), None)
     # It may have ended before it is spoken to, or after.
-    with pytest.raises(JournalUnavailable, match=r"append process .* has exited"):
+    with pytest.raises(JournalUnavailable, match=r"append process .* exited"):
         await process.start()
     assert process._transport is not None
     assert process._transport.get_returncode() == 42
