@@ -108,7 +108,7 @@ async def test_of_a_journal_in_use_most_is_copied_and_the_rest_later(
         return await announce(member, about)
 
     monkeypatch.setattr(source, "announce", after_a_beat)
-    with pytest.raises(ConfigurationError, match="n1 use"):
+    with pytest.raises(ConfigurationError, match=r"\bn1\b.*--in-use"):
         await copy_journal(source, copy, in_use=False, progress=ignored)
     assert not await copy_journal(source, copy, in_use=True, progress=ignored)
     with pytest.raises(ConfigurationError, match="unfinished copy"):
