@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -63,15 +64,19 @@ def test_a_failing_run_is_made_smaller_kept_in_a_file_and_found_again_until_it_i
     load = Load(operations=60, hazards=0, readers=0)
     simulation, path = CapacitySimulation(kinds=switch.kinds, share=0.66, nodes=1, load=load), tmp_path / "found.json"
     with switch.off():
-        for seed in range(1, 100):
-            trial = simulation.trial(seed)
-            kinds = attempt(simulation, trial, limit_s=0).kinds & switch.finds
-            if kinds:
+        trials = map(simulation.trial, range(1, 100))
+        failing = (
+            (each, min(kinds))
+            for each in trials
+            if (kinds := attempt(simulation, each, limit_s=0).kinds & switch.finds)
+        )
+        # Less load shifts all timing, so a failure that needs one exact coincidence cannot lose operations.
+        for trial, kind in islice(failing, 5):
+            case = shrunk(simulation, trial, kind, tries_max=40)
+            if case.trial.settings.operations < load.operations:
                 break
         else:
-            pytest.fail("99 seeds have not found that keys are forgotten")
-        kind = min(kinds)
-        case = shrunk(simulation, trial, kind, tries_max=40)
+            pytest.fail("No seed found that keys are forgotten, or none of five could be shrunk to fewer operations.")
         path.write_bytes(case.encode())
 
         # As ``test_what_was_found_once_is_not_found_again`` does it, which knows nothing of the switch.
