@@ -27,7 +27,10 @@ class Adder(PersistentActor[Total, Added]):
 
 def synchronous(client: Client) -> None:
     assert_type(client(client.get(Adder, "a").add(1)), int)
-    assert_type(client.run(lambda system: system.state_at(Adder, "a", version=1)).state, Total)
+    # mypy infers Any here, because a coroutine's type contains Any and so matches both overloads.
+    total: Total = client.run(lambda system: system.state_at(Adder, "a", version=1)).state
+    print(total)
+    assert_type(client.run(lambda system: system.ready), str | None)
     client(client.get(Adder, "a").add("one"))  # error
 
 
