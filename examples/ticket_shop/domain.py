@@ -77,7 +77,7 @@ class Seat(PersistentActor[SeatState, Held | Taken | Freed], name="seat"):
 
     @command
     def hold(self, customer: str) -> None:
-        """Keeps the seat for somebody who is still choosing: people go away, so it expires."""
+        """Holds the seat while a buyer chooses. The hold expires, because buyers may leave."""
         self._check_free_for(customer)
         self.emit(Held(customer))
         self.remind("expire", self.let_go(customer), after=HOLD)
