@@ -1,0 +1,1 @@
+"""The benchmarks, in one folder per subject. ``README.md`` has their results."""

@@ -22,44 +22,20 @@ from rich.table import Table
 
 from bench.measure import RESULTS, run_benchmark
 
-BENCHMARKS = (
-    "ask",
-    "durable_commands",
-    "durable_on_postgres",
-    "required_standby",
-    "fail_over",
-    "row_locks",
-    "start",
-    "messages",
-    "reminders",
-    "many_entities",
-    "latency",
-    "recovery",
-    "pydantic_commands",
-    "followers",
-    "diff",
-    "workflows",
-    "sleeping_runs",
-    "waiting_runs",
-    "retention",
-    "limits",
-    "schedules",
-    "tables",
-    "rebuild",
-    "archive",
-    "console",
-    "http_reserve",
-    "http_remote_reserve",
-    "availability",
-    "remote_ask",
-    "remote_region",
-    "replication",
-    "read_model_size",
-    "read_model_overload",
-    "roster",
-    "tracing",
-    "lineage",
-)
+SUBJECTS = {
+    "commands": ("ask", "durable_commands", "messages", "reminders", "latency", "pydantic_commands"),
+    "postgres": ("durable_on_postgres", "required_standby"),
+    "http": ("http_reserve", "http_remote_reserve", "availability"),
+    "recovery": ("fail_over", "start", "many_entities", "recovery"),
+    "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "schedules"),
+    "tables": ("tables", "rebuild", "ordered_rebuild"),
+    "storage": ("retention", "archive"),
+    "operations": ("diff", "console", "tracing"),
+    "cluster": ("remote_ask", "remote_region"),
+    "views": ("followers", "replication", "read_model_size", "read_model_overload"),
+}
+BENCHMARKS = {name: f"{subject}.{name}" for subject, names in SUBJECTS.items() for name in names}
+"""The module of each benchmark in the standard set."""
 
 
 def _reached(line: dict[str, Any]) -> bool:
@@ -91,7 +67,7 @@ def _table(lines: list[dict[str, Any]]) -> Table:
 
 
 @click.command()
-@click.argument("names", nargs=-1, type=click.Choice(BENCHMARKS))
+@click.argument("names", nargs=-1, type=click.Choice(list(BENCHMARKS)))
 @click.option("--output", default=str(RESULTS / "latest.json"), show_default=True, help="Where the JSON goes.")
 def main(names: tuple[str, ...], output: str) -> None:
     """Measure each question against its floor; ends with 1 where a figure is not reached."""
@@ -100,7 +76,7 @@ def main(names: tuple[str, ...], output: str) -> None:
     for name in names or BENCHMARKS:
         console.print(f"measuring {name}")
         with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as executor:
-            lines += executor.submit(run_benchmark, name).result()
+            lines += executor.submit(run_benchmark, BENCHMARKS[name]).result()
     console.print(_table(lines))
     RESULTS.mkdir(exist_ok=True)
     machine = {

@@ -23,8 +23,8 @@ import asyncpg
 
 import actorkit
 from actorkit import ActorSystem
-from bench.durable_commands import COMMANDS_EACH, ENTITIES, IN_FLIGHT, commands
-from bench.http_processes import free_port
+from bench.commands.durable_commands import COMMANDS_EACH, ENTITIES, IN_FLIGHT, commands
+from bench.http.servers import free_port
 from bench.measure import interleaved, result
 from bench.pools import Counter
 from tests.postgres import running_server

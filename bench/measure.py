@@ -78,7 +78,7 @@ def result(
 
 
 def run_benchmark(name: str) -> list[dict[str, Any]]:
-    """The lines of one benchmark, by the name of its module. (Here, since another process has to find it.)"""
+    """Runs the module ``bench.<name>`` and returns its lines. It is here so that a spawned process can import it."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
     answer = importlib.import_module(f"bench.{name}").run()
     return answer if isinstance(answer, list) else [answer]

@@ -65,10 +65,11 @@ class Process:
         return killed_s
 
 
-def free_port() -> str:
+def free_port() -> int:
+    """A port on which nothing listens at the moment."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
-        return str(probe.getsockname()[1])
+        return int(probe.getsockname()[1])
 
 
 class Lags:

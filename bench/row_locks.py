@@ -18,8 +18,8 @@ import asyncpg
 
 import actorkit
 from actorkit import ActorSystem
-from bench.durable_commands import ENTITIES, IN_FLIGHT, commands
-from bench.http_processes import CONNECTIONS, free_port, load, post, process
+from bench.commands.durable_commands import ENTITIES, IN_FLIGHT, commands
+from bench.http.servers import CONNECTIONS, free_port, load, post, process
 from bench.measure import interleaved, result
 from bench.pools import Counter
 from tests.postgres import PostgresServer, running_server

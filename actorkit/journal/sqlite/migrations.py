@@ -4,7 +4,7 @@ A new journal gets the tables of schema 5 and then every later migration. ``upgr
 ``REVISIONS`` add what older releases can ignore; every process runs the missing ones when it opens the journal.
 
 ``record`` is filled in the order of commits, so that its rows are always appended; two unique indexes give the shards'
-logs and the streams. Measured (``bench/journal_shapes.py``) against a table clustered by shard and position and one
+logs and the streams. Measured against a table clustered by shard and position and one
 clustered by stream and sequence: over 1,000 streams it took 1.3 and 2 times as many rows a second, over one stream
 0.95 and 0.97 times. Keys cost two more index entries, but only for records that have one. Every commit writes the pages
 of ``shard`` that it changes, so its rows are few bytes, and what changes seldom is in ``lease``.

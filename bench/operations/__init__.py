@@ -1,0 +1,1 @@
+"""The console, tracing and ``actorkit diff``."""

@@ -1,0 +1,1 @@
+"""Commands on PostgreSQL: speed, cost, standbys and PgBouncer."""

@@ -1,0 +1,1 @@
+"""Start-up, activation, recovery and fail-over."""

@@ -1,0 +1,1 @@
+"""The archive, retention and schema migration."""

@@ -1,0 +1,1 @@
+"""Projections into SQL tables, and their rebuilds."""

@@ -1,0 +1,1 @@
+"""Replicated views and event followers."""

@@ -1,0 +1,1 @@
+"""Workflow steps, waiting runs, limits and schedules."""
