@@ -1,0 +1,65 @@
+"""The benchmark of snapshot intervals and actors, at a tiny size and without Ray."""
+
+import json
+import sys
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import pytest
+
+from bench import measure as shared
+from bench.report import with_python, workloads
+from bench.report.driver import WrongResultError, time_run
+from bench.report.experiments import Sizes, measure
+from bench.report.section import section
+
+TINY = Sizes(
+    bank_events=250,
+    intervals=(100, 0),
+    shipping_events=60,
+    ships=(3,),
+    shipping_interval=10,
+    wave_events=20,
+    sequential_events=10,
+    sequential_interval=5,
+)
+
+
+async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path, monkeypatch):
+    monkeypatch.setattr(shared, "RESULTS", tmp_path)
+    monkeypatch.setitem(sys.modules, "ray", None)
+
+    # The driver raises unless both give the replies and states of the rules.
+    results = json.loads(json.dumps(await measure(TINY)))
+
+    for name in ("actorkit", "python"):
+        assert [point["runs"][name][0]["snapshots"] for point in results["bank"]] == [2, 0]
+    text = section(results, tmp_path / "images")
+    assert "**Ray is missing:** it could not be imported" in text
+    assert "target" not in text
+    for file in ("report-figure-3.svg", "report-figure-4.svg"):
+        assert f"(images/{file})" in text
+        assert "actorkit" in ElementTree.parse(tmp_path / "images" / file).getroot().itertext()
+
+    # With invented times for Ray, the verdicts follow the numbers.
+    points = results["bank"] + results["shipping"] + results["sequential"]
+    for point, factor in zip(points, (10, 2, 8, 0.5), strict=True):
+        [ours] = point["runs"]["actorkit"]
+        point["runs"]["ray"] = point["runs"]["ray_batched"] = [{**ours, "total_s": ours["total_s"] * factor}]
+    text = section({**results, "missing": {}}, tmp_path / "images")
+    assert "takes 0.100 to 0.500 times as long as Ray. The target of at most 0.2 is met at 1 of 2 points." in text
+    assert "takes 2.00 times as long as Ray. The target of at most 0.2 is missed." in text
+
+
+async def test_a_wrong_reply_fails_the_run(tmp_path):
+    workload = workloads.bank(20, 0, 10)
+
+    with pytest.raises(WrongResultError, match="Request 0 returned"):
+        await time_run(with_python.start, replace(workload, replies=[-1, *workload.replies[1:]]), tmp_path)
+
+
+async def test_events_that_were_not_stored_fail_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(with_python.LoggedActors, "commit", lambda self: None)
+
+    with pytest.raises(WrongResultError, match="ship-0 recovered"):
+        await time_run(with_python.start, workloads.shipping(20, 2, 5, 10), tmp_path)
