@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import platform
 import sqlite3
@@ -52,8 +53,8 @@ class Sizes:
     ships: tuple[int, ...] = tuple(_PUBLISHED_SHIPPING)
     shipping_interval: int = 300
     wave_events: int = 100
-    sequential_events: int = 2_000
-    sequential_interval: int = 1_000
+    sequential_events: int = 1_000
+    sequential_interval: int = 500
 
 
 QUICK: Final = Sizes(
@@ -96,9 +97,12 @@ async def measure(sizes: Sizes, *, rounds: int = 1) -> dict[str, Any]:
                     print(f"{figure} {point['x']}, {name}: {run['total_s']:.2f} s", file=sys.stderr)
                     await asyncio.sleep(0)  # Ray's calls block the loop, so Ctrl-C takes effect here.
 
-    # Ray starts last, so that its background processes do not slow the others.
-    await run_all({"actorkit": with_actorkit.start, "python": with_python.start})
     with ExitStack() as stack:
+        # The plans are large, and the garbage collector must not scan them during a run.
+        gc.freeze()
+        stack.callback(gc.unfreeze)
+        await run_all({"actorkit": with_actorkit.start, "python": with_python.start})
+        # Ray starts last, so that its background processes do not slow the others.
         try:
             ray = stack.enter_context(local_ray())
         except ImportError as error:

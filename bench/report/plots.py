@@ -20,33 +20,40 @@ _STYLES: Final[dict[str, dict[str, Any]]] = {
 
 
 def draw(points: list[Point], title: str, x_label: str, path: Path) -> None:
-    """Saves the figure in the format that the suffix of ``path`` names."""
-    figure = Figure(figsize=(9.5, 4.2), layout="constrained")
-    absolute, relative = figure.subplots(1, 2)
-    places = range(len(points))
-    for name in measured(points):
-        totals = [median(point, name) for point in points]
-        absolute.plot(places, totals, label=NAMES[name], **_STYLES[name])
-        relative.plot(places, [total / totals[0] for total in totals], **_STYLES[name])
-    for name in ("ray", "python"):
-        totals = [point["published_s"][name] for point in points]
-        shape = [total / totals[0] for total in totals]
-        relative.plot(places, shape, label=f"{NAMES[name]}, published", linestyle="--", mfc="white", **_STYLES[name])
+    """Saves the figure in the format that the suffix of ``path`` names. Timed checks get a panel of their own."""
+    panels = {"total_s": "Total time"}
+    if median(points[0], "python", "checks_s"):
+        panels["checks_s"] = "Time in recovery checks"
+    figure = Figure(figsize=(10.5, 4.2), layout="constrained")
+    *absolute, relative = figure.subplots(1, len(panels) + 1)
+    for axes, (quantity, heading) in zip(absolute, panels.items(), strict=True):
+        axes.set(title=heading, ylabel="seconds")
+        for name in measured(points):
+            axes.plot([median(point, name, quantity) for point in points], **_STYLES[name])
 
-    absolute.set(title="Total time", ylabel="seconds (logarithmic)")
-    relative.set(title="Shape of each curve", ylabel="ratio to the curve's first point")
-    absolute.set_yscale("log")
-    absolute.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
-    absolute.yaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
-    absolute.yaxis.set_minor_formatter(NullFormatter())
-    relative.set_ylim(bottom=0)
-    for axes in (absolute, relative):
-        axes.set_xticks(places, [label(point) for point in points])
+    relative.set(title="Shape of the total time", ylabel="ratio to the curve's first point")
+    for name in measured(points):
+        relative.plot(_shape([median(point, name) for point in points]), label=NAMES[name], **_STYLES[name])
+    for name in ("ray", "python"):
+        shape = _shape([point["published_s"][name] for point in points])
+        relative.plot(shape, label=f"{NAMES[name]}, published", linestyle="--", mfc="white", **_STYLES[name])
+
+    for axes in (*absolute, relative):
+        axes.set_yscale("log")
+        axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 3, 5, 7) if axes is relative else (1, 2, 5)))
+        axes.yaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
+        axes.yaxis.set_minor_formatter(NullFormatter())
+        axes.set_xticks(range(len(points)), [label(point) for point in points])
+        axes.tick_params(labelsize=8)
         axes.set_xlabel(x_label)
         axes.grid(alpha=0.3)
         axes.spines[["top", "right"]].set_visible(False)
-    figure.suptitle(title)
+    figure.suptitle(f"{title} (logarithmic vertical axes)")
     figure.legend(loc="outside lower center", ncols=6, frameon=False, fontsize="small")
     # Equal results give an equal file.
     with mpl.rc_context({"svg.hashsalt": "report", "svg.fonttype": "none"}):
         figure.savefig(path, metadata={"Date": None})
+
+
+def _shape(totals: list[float]) -> list[float]:
+    return [total / totals[0] for total in totals]

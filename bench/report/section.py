@@ -36,8 +36,8 @@ def section(results: dict[str, Any], images: Path, link: str = "images") -> str:
         "### Figure 3: time against snapshot interval",
         figure(3, "bank", "snapshot interval (events)"),
         _totals(results["bank"], "interval"),
-        "Short intervals need more snapshots and checks, and long intervals need a longer replay. The checks took "
-        "this part of the total time:",
+        "Short intervals need more snapshots and checks, and long intervals need a longer replay. Of the total "
+        "time, the checks took these seconds:",
         _table(results["bank"], "interval", _times(results["bank"], "checks_s")),
         _published(results, "bank", "interval"),
         "### Figure 4: time against the number of actors",
@@ -142,12 +142,14 @@ def _method(results: dict[str, Any]) -> str:
     return f"""\
 - **Caller.** One caller sends the same requests to each implementation. In both figures it sends a wave of requests
   that stores {results["sizes"]["wave_events"]:,} events, and waits for all their replies before the next wave.
-- **Durability.** Each implementation stores its events in SQLite, in WAL mode with `synchronous=FULL`. The caller gets
-  no reply before the event is flushed to disk. Each one combines the commits of a wave.
+- **Durability.** Each implementation stores its events in SQLite, in WAL mode with `synchronous=FULL`. The caller
+  accepts no reply before the event is flushed to disk. Each implementation combines the commits of a wave.
 - **actorkit** runs the examples' entities on one node, with default settings except for the snapshot interval. Each
-  request is a call, and the node groups the commits itself. A check waits until its snapshot is stored.
+  request is a call, and the node groups the commits itself. A check waits until its snapshot is stored, which
+  includes the pause that actorkit makes between snapshots. Its writer process starts during the timed run.
 - **Ray** has one actor process and one database per entity. Each request is a call, and an actor commits with its last
-  request of the wave. Requests travel as bytes, task events are off, and one long-lived second actor does all checks.
+  request of the wave. Its earlier replies count only once that one has arrived. Requests travel as bytes, task events
+  are off, and one long-lived second actor does all checks.
 - **Ray, batched** makes one call per actor and wave. That needs a caller that has many requests at hand. actorkit's
   caller does not batch, though a command could take a list too.
 - **Plain Python** calls the rules directly, and commits once per wave to one database. It has no mailboxes, deadlines,
@@ -170,7 +172,8 @@ def _reading(results: dict[str, Any]) -> str:
 We had a summary of the report, and neither its text nor its code. The summary gives the published totals, the numbers
 of events, the bank's {workload["accounts"]} accounts and random requests, a recovery and comparison after each
 snapshot, and shipping's {workload["ports"]} ports, four commands and snapshot interval. It does not say how the caller
-waited, or whether events were flushed to disk. These details are ours:
+waited, or whether events were flushed to disk, so the published totals may measure different work.
+These details are ours:
 
 - Only stored events count. Rejected overdrafts and queries are extra requests: the bank gets
   {results["bank"][0]["requests"]:,} requests, and shipping gets {results["shipping"][0]["requests"]:,}.
