@@ -11,6 +11,7 @@ from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
 from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]
+from actorkit._util.gc_tuning import tune_gc
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.call_context import context, current_context
@@ -128,6 +129,7 @@ __all__ = [
     "run",
     "step",
     "step_key",
+    "tune_gc",
     "upcasts",
     "workflow",
     "workflow_named",

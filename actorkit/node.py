@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import signal
 import socket
@@ -18,6 +17,7 @@ import structlog
 from actorkit import logs
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
 from actorkit._util.forks import this_process
+from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
@@ -88,7 +88,6 @@ _NEWER = (
     "A newer program has stored events that this one cannot read. Entities with such events are unavailable on this "
     "node until it is upgraded."
 )
-_GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS = 20_000, 50, 100
 
 
 def exit_process(error: JournalFailed) -> None:
@@ -791,8 +790,7 @@ def run(main: Coroutine[Any, Any, R]) -> R:
     process then exits without a traceback, with status 128 plus the signal number, or 0 after `actorkit drain`. A
     second signal ends the process at once.
 
-    The loop is uvloop where that is available. Garbage collection runs less often, because Python's default thresholds
-    cost a busy node a sixth of its time. Objects that exist before `main` starts are excluded from collection.
+    The loop is uvloop where that is available. While `main` runs, the garbage collector is tuned with `tune_gc`.
 
     Args:
         main: The program's main coroutine.
@@ -800,9 +798,7 @@ def run(main: Coroutine[Any, Any, R]) -> R:
     Returns:
         The result of `main`.
     """
-    gc.freeze()
-    gc.set_threshold(_GC_YOUNG_OBJECTS, _GC_MIDDLE_ROUNDS, _GC_OLD_ROUNDS)
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    with tune_gc(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_until_signal(main))
 
 

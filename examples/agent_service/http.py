@@ -10,7 +10,7 @@ from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field
 
 import actorkit
-from actorkit import ActorkitError, ActorSystem, Cron, Rejected, RunReference, Schedule
+from actorkit import ActorkitError, ActorSystem, Cron, Rejected, RunReference, Schedule, tune_gc
 from actorkit.errors import ConfigurationError, VersionNotReached
 from actorkit.problems import Problem
 from examples.agent_service.agent import Decision
@@ -139,7 +139,7 @@ async def _failed(_: Request, error: Exception) -> Response:
 def create_app(journal: str) -> FastAPI:
     @asynccontextmanager
     async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
-        async with ActorSystem(journal) as app.state.system:
+        async with tune_gc(), ActorSystem(journal) as app.state.system:
             yield
 
     app = FastAPI(title="Agent service", lifespan=lifespan)

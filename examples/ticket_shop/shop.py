@@ -14,7 +14,7 @@ from typing import Annotated
 from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import FileResponse, JSONResponse
 
-from actorkit import ActorkitError, ActorSystem
+from actorkit import ActorkitError, ActorSystem, tune_gc
 from actorkit.problems import Problem
 from examples.ticket_shop.bodies import CheckedBodies
 from examples.ticket_shop.domain import HALL, Approval, Basket, Holder, Order, Seat, purchase
@@ -27,7 +27,7 @@ SHOWN_MAX = 50
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncGenerator[dict[str, ActorSystem]]:
-    async with ActorSystem(JOURNAL, entities=[Seat, Order]) as system:
+    async with tune_gc(), ActorSystem(JOURNAL, entities=[Seat, Order]) as system:
         yield {"system": system}
 
 
