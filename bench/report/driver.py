@@ -17,12 +17,15 @@ class Actors(Protocol):
 
     async def send(self, requests: list[Request]) -> list[Any]:
         """Sends the requests in order. Returns their replies once all their events are on disk."""
+        ...
 
     async def recover(self, actor: str, version: int) -> Any:
         """Rebuilds a state from the newest stored snapshot up to ``version``, and the stored events after it."""
+        ...
 
     async def snapshots(self) -> int:
         """Returns the number of snapshots that have been stored."""
+        ...
 
 
 Implementation: TypeAlias = Callable[[Workload, Path], AbstractAsyncContextManager[Actors]]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ _ROOT = Path(__file__).parents[2]
 
 
 @contextmanager
-def local_ray() -> Iterator[Any]:
+def local_ray() -> Generator[Any]:
     """Yields the ``ray`` module, connected to a new instance. Do not import ``ray`` earlier: it reads these settings.
 
     Raises:
@@ -32,7 +33,7 @@ def local_ray() -> Iterator[Any]:
             "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
         }
         with patch.dict(os.environ, environment):
-            import ray
+            ray: Any = importlib.import_module("ray")
 
             try:
                 ray.init(

@@ -1,5 +1,8 @@
 """Draws a figure: our total times, and the shapes of our curves beside the published ones."""
 
+# Matplotlib leaves its keyword arguments untyped.
+# pyright: reportUnknownMemberType=false
+
 from __future__ import annotations
 
 from pathlib import Path

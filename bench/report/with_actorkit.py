@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -52,7 +52,7 @@ class _Entities:
 
 
 @asynccontextmanager
-async def start(workload: Workload, directory: Path) -> AsyncIterator[Actors]:
+async def start(workload: Workload, directory: Path) -> AsyncGenerator[Actors]:
     settings = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=workload.snapshot_interval))
     async with ActorSystem(f"sqlite:///{directory / 'journal.db'}", settings=settings, operations="") as system:
         await system.served()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Final, get_args
@@ -99,7 +99,7 @@ class _InProcess:
 
 
 @asynccontextmanager
-async def start(workload: Workload, directory: Path) -> AsyncIterator[Actors]:
+async def start(workload: Workload, directory: Path) -> AsyncGenerator[Actors]:
     arguments = workload.application, directory / "log.db", workload.snapshot_interval
     with closing(LoggedActors(*arguments)) as live, closing(LoggedActors(*arguments)) as second:
         yield _InProcess(live, second)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import pickle
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -89,7 +89,7 @@ class RayActors:
         self._workers: list[Any] = []
 
     @asynccontextmanager
-    async def start(self, workload: Workload, directory: Path, *, batched: bool = False) -> AsyncIterator[Actors]:
+    async def start(self, workload: Workload, directory: Path, *, batched: bool = False) -> AsyncGenerator[Actors]:
         names = [end.actor for end in workload.ends]
         checked = sorted({wave.check.actor for wave in workload.waves if wave.check})
         count = len(names) + len(checked)

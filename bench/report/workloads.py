@@ -111,7 +111,7 @@ def bank(events: int, snapshot_interval: int, wave_events: int | None) -> Worklo
         Request("bank", "deposit" if isinstance(each, bank_rules.Deposited) else "withdraw", (each.account, each.cents))
         for each in transactions(sys.maxsize, accounts=ACCOUNTS)
     )
-    checked = {*range(snapshot_interval, events, snapshot_interval)} if snapshot_interval else set()
+    checked = {*range(snapshot_interval, events, snapshot_interval)} if snapshot_interval else set[int]()
     return _plan("bank", requests, events, snapshot_interval, wave_events, checked | {events - 1})
 
 
