@@ -44,7 +44,8 @@ _LOOK = """
     UNION ALL
     SELECT name, id, 0, coalesce((SELECT max(sequence) FROM record WHERE record.stream = stream.id), 0)
         FROM stream WHERE name = ANY($2::bytea[])"""
-_APPEND = "SELECT what, which FROM {schema}.append($1, $2, $3, $4, $5, $6, $7) WHERE {guard}"
+_APPEND = """
+    SELECT what, which FROM {schema}.append($1{packed_heads}, $2, $3, $4{packed_records}, $5, $6, $7) WHERE {guard}"""
 _APPEND_ONE = """
     WITH moved AS (
         UPDATE {schema}.shard SET head = $4 WHERE shard = $1 AND epoch = $2 AND head = $3 AND {guard} RETURNING shard),
@@ -201,11 +202,13 @@ class _Plan:
         results: list[AppendResult] = []
         shards, streams, heads = self._shards, self._streams, self._heads
         for n, append in enumerate(batch):
-            if n in refused:
+            if refused and n in refused:
                 results.append(Refused(refused[n]))
                 continue
-            shard, stream = shards[append.shard], streams[append.stream]
-            heads.setdefault(append.shard, shard.head)
+            number = append.shard
+            shard, stream = shards[number], streams[append.stream]
+            if number not in heads:
+                heads[number] = shard.head
             if append.epoch != shard.epoch or shard.epoch == 0:
                 results.append(Fenced(shard.epoch))
             elif append.expected != stream.sequence and (append.expected != ANY or append.events):
@@ -218,7 +221,9 @@ class _Plan:
                 if append.sends or append.reminders or append.lanes or append.run or append.origin:
                     self._owe(n, append, shard.head)
                     note_run(self._runs, append)
-                results.append(Appended(shard.head, bool(append.sends)))
+                    results.append(Appended(shard.head, bool(append.sends)))
+                else:
+                    results.append(Appended(shard.head))
         return results
 
     def abandon(self) -> None:
@@ -239,8 +244,11 @@ class _Plan:
         key = None if append.key is None else append.key.encode()
         if not events:
             self._records.append((log + 1, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
-        shard.head += len(events) or 1
-        last = stream.sequence = sequence + len(events)
+            shard.head += 1
+            return
+        count = len(events)
+        shard.head += count
+        last = stream.sequence = sequence + count
         for event in events:
             log += 1
             sequence += 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.journal.postgres.links import LINKS
+from actorkit.journal.postgres.packing import DOMAINS
 
 __all__ = ["REVISIONS", "STEPS"]
 
@@ -166,6 +167,7 @@ REVISIONS: Final = (
     _REMOVAL,
     _ARCHIVE,
     LINKS,
+    DOMAINS,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.

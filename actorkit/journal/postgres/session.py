@@ -7,6 +7,7 @@ checks that the server is still the one that was identified, and no statement ha
 A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies
 the settings and makes the checks before anything else runs, so that the statement takes one round trip behind a pooler
 too; such a statement must qualify its own names. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
+A parameter may have a mark of ``packing``.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import structlog
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.dsn import PasswordSource
+from actorkit.journal.postgres import packing
 from actorkit.journal.postgres.address import Address, Host
 from actorkit.journal.postgres.driver import FAILURES, Connection, asyncpg, identifier, literal
 from actorkit.journal.postgres.tls import context_of
@@ -173,7 +175,7 @@ class Session:
             if self._schema:
                 text = self._guard.join(part.replace("{schema}", self._schema) for part in statement.split("{guard}"))
             name = "" if self.pooled else f"actorkit_{len(self._statements)}"
-            self._statements[statement] = await self.raw.prepare(text, name=name)
+            self._statements[statement] = await packing.prepare(self.raw, text, name=name, schema=self._schema)
         return self._statements[statement]
 
     async def begin(self) -> Any:
