@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
+from types import MethodType
 from typing import Any, Final
 
 import structlog
@@ -204,10 +204,10 @@ class Entity:
     def decide(self, caller: Call[Any], message: Delivered | None = None) -> bool:
         """Handles a call that is surely no repetition, or one message of it. False: this activation has ended."""
         caller.progress = "running"
-        time_us = self.services.clock.wall_us()
-        decision = here.decision = Decision(self, caller, max(self.time_us, time_us))
+        time_us, is_last = self.services.clock.wall_us(), True
+        decision = here.decision = Decision(self, caller, time_us if time_us > self.time_us else self.time_us)
         if message is not None:
-            decision.call, decision.settles = message.call, message.settles
+            decision.call, decision.settles, is_last = message.call, message.settles, message.is_last
             if message.settles.name is not None:
                 # By the clock of another node a reminder may be due already: its command sees that time, too.
                 decision.time_us = max(decision.time_us, message.settles.number)
@@ -217,9 +217,9 @@ class Entity:
                 span = tracing.tracer.command(decision)
             decision.run(self.actor)
             if decision.ending is None:
-                self._accept(decision, caller, message is None or message.is_last)
+                self._accept(decision, caller, is_last)
             elif isinstance(decision.ending, Rejected):
-                self._reject(decision, caller, message is None or message.is_last, decision.ending)
+                self._reject(decision, caller, is_last, decision.ending)
             else:
                 self._fail(decision, caller, decision.ending)
         except Exception as error:  # noqa: BLE001 - a defect of ours ends this call, and nothing that others wait for
@@ -263,15 +263,16 @@ class Entity:
                     self.answer_from_memory(caller, decision.reply, None, len(decision.encoded))
                 return
         try:
-            outcome = None
-            if decision.settles is None and (events or call.key is not None):
-                outcome = encode_outcome(b"" if call.key is None else call.digest, decision.encoded)
+            if decision.settles is not None:
+                # The caller of a message is its delivery, which returns nothing.
+                reply = outcome = None
+            elif call.key is not None:
+                reply, outcome = decision.reply, encode_outcome(call.digest, decision.encoded)
+            else:
+                reply, outcome = decision.reply, encode_outcome(b"", decision.encoded) if events else None
             append = self._append(decision, outcome)
-            # The caller of a message is its delivery, which returns nothing.
-            reply = decision.reply if decision.settles is None else None
-            answer = Answer(caller, reply, None, self.sequence, append, False, is_last)
-            answer.effects = decision.effects
-            if events and (published := self.entity_type.published):
+            answer = Answer(caller, reply, None, self.sequence, append, False, is_last, decision.effects)
+            if (published := self.entity_type.published) and events:
                 is_deleted = events[-1] is DELETED
                 answer.views = [
                     (name, None if is_deleted else view.shown(self.actor)) for name, view in published.items()
@@ -288,9 +289,10 @@ class Entity:
             if decision.feature == "deletion":
                 self._discard_snapshots()
         for event in events:
-            self.size_bytes += len(event.payload)
-            services.states_bytes += len(event.payload)
-        if events and self.sequence >= self.snapshot_at:
+            size_bytes = len(event.payload)
+            self.size_bytes += size_bytes
+            services.states_bytes += size_bytes
+        if self.sequence >= self.snapshot_at and events:
             answer.snapshot = services.snapshots.make(
                 self.entity_type, self.stream, self.sequence, self.time_us, append_digest(append), self.state
             )
@@ -347,12 +349,12 @@ class Entity:
     def _append(self, decision: Decision, outcome: bytes | None) -> Append:
         """Returns what is to be stored of a decision."""
         call, events, forms = decision.call, decision.events, self.services.forms
-        stamp = self.services.stamps.next(decision.time_us)
-        self.time_us = decision.time_us
+        time_us = self.time_us = decision.time_us
+        stamp = self.services.stamps.next(time_us)
         if forms.lowered:
             forms.check_lowered(self.pid.type, events)
         lanes: tuple[Lane, ...] = ()
-        if decision.sends and (wall_us := self.services.clock.wall_us()) < self.time_us:
+        if decision.sends and (wall_us := self.services.clock.wall_us()) < time_us:
             # The clock has been set back, and messages do not wait for the entity's time.
             lanes = tuple({sending.target: Lane(sending.target, wall_us, 0) for sending in decision.sends}.values())
         return Append(
@@ -361,7 +363,7 @@ class Entity:
             self.stream,
             self.sequence - len(events),
             tuple(events),
-            decision.time_us,
+            time_us,
             metadata_of(call.command_id, call.handler.name, call.trace, stamp),
             call.key,
             outcome,
@@ -384,7 +386,8 @@ class Entity:
         if self.answers is None:
             self.answers = deque()
         self.answers.append(answer)
-        self.services.answers_bytes += answer.size_bytes
+        if answer.size_bytes:
+            self.services.answers_bytes += answer.size_bytes
 
     def _submit(self, answer: Answer, append: Append) -> None:
         self._hold(answer)
@@ -393,23 +396,26 @@ class Entity:
             self.repetitions.remember(append.key, append.outcome, append.time_us, pending=len(self.answers or ()))
         self.under_way += 1
         try:
-            self.services.writer.submit(append, partial(self._landed, answer, append))
+            # Binds the answer as `partial` would, at half the cost.
+            self.services.writer.submit(append, MethodType(self._landed, answer))
         except (Overloaded, JournalError) as error:
-            self._landed(answer, append, error)
+            self._landed(answer, error)
 
-    def _landed(self, answer: Answer, append: Append, result: AppendResult | JournalError | Overloaded) -> None:
-        """Takes the result of an append."""
+    def _landed(self, answer: Answer, result: AppendResult | JournalError | Overloaded) -> None:
+        """Takes the result of an answer's append."""
+        append, services = answer.append, self.services
+        assert append is not None
         self.under_way -= 1
         if answer.span is not None:
             span, answer.span = answer.span, None
             span.committed(result)
         if type(result) is Appended:
             answer.durable = True
-            self.services.counters.command_seconds.observe(self.services.writer.landed_s - answer.call.begun_s)
+            services.counters.command_seconds.observe(services.writer.landed_s - answer.call.begun_s)
             if append.sends or append.reminders or append.run is not None:
-                self.services.decided(append, result)
+                services.decided(append, result)
             if append.forms:
-                self.services.forms.are_stored(append)
+                services.forms.are_stored(append)
         elif type(result) is Gone and not self.ended and not append.events:
             # The message has been handled before, as it turns out, and nothing has come of it this time.
             answer.durable = True
@@ -418,7 +424,7 @@ class Entity:
             if isinstance(result, Refused):
                 answer.refused = result.why
             elif isinstance(result, JournalFailed):
-                self.services.fatal(result)
+                services.fatal(result)
             self.end(doubt=isinstance(result, Fenced | AppendUncertain | JournalFailed))
         if not self.ended:
             self.release()
@@ -452,7 +458,8 @@ class Entity:
             if answer.append is None and not self.shard.lease_is_valid():
                 self.shard.wait_for_lease(self.release)
                 return
-            self.services.answers_bytes -= answers.popleft().size_bytes
+            if answers.popleft().size_bytes:
+                self.services.answers_bytes -= answer.size_bytes
             self.let_out(answer)
         self.answers = None
         if self.looks_up:
@@ -461,8 +468,9 @@ class Entity:
 
     def let_out(self, answer: Answer) -> None:
         """Lets out an answer whose basis is durable, with its published values and its snapshot."""
-        for name, value in answer.views:
-            self.services.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
+        if answer.views:
+            for name, value in answer.views:
+                self.services.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
         if answer.snapshot is not None:
             self.services.snapshots.save(answer.snapshot)
         if answer.effects:

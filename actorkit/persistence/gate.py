@@ -39,6 +39,7 @@ class Answer(msgspec.Struct, eq=False):
     """True if it has no append, or that is stored."""
     is_last: bool = True
     """False for a message that is not the last of those that came together: they are answered with that one."""
+    effects: Sequence[Callable[[], None]] = ()
     lost: bool = False
     """True if its append is surely not stored."""
     refused: str = ""
@@ -47,7 +48,6 @@ class Answer(msgspec.Struct, eq=False):
     """The size of a query's reply that waits here, where it may be large."""
     views: Sequence[tuple[str, Any]] = ()
     snapshot: StoredSnapshot | None = None
-    effects: Sequence[Callable[[], None]] = ()
     span: CommandSpan | None = None
     """The command's span, which ends when the append has a result."""
     feature: Feature | None = None

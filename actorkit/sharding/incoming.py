@@ -8,6 +8,8 @@ dropped as long as the connection lives, or its sender would wait in vain.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
+from contextvars import Context
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -36,20 +38,23 @@ class Incoming:
     def __init__(self, region: Region, remoting: Remoting) -> None:
         self._region = region
         self._remoting = remoting
-        self._taken: dict[str, dict[int, Call[Any]]] = {}
+        self._taken: defaultdict[str, dict[int, Call[Any]]] = defaultdict(dict)
         """Calls that were taken and have not ended, by sender and number."""
         self._returns: dict[str, dict[int, bool]] = {}
         """Calls to return after this turn of the loop, by sender and number, each with whether it may be stored."""
+        self._context = Context()
+        """Replies need no context variables. Without this context, each callback would get a copy of the current."""
         self.received = 0
         """Count of calls received from other nodes, repetitions included."""
         remoting.register(RemoteCall, self._take)
 
     def _take(self, peer: Peer, message: RemoteCall) -> None:
         self.received += 1
-        self._region.stamps.observe(message.stamp)
-        sender, region, pid = peer.address, self._region, PersistenceId(message.entity_type, message.entity_id)
+        sender, region = peer.address, self._region
+        region.stamps.observe(message.stamp)
+        pid = PersistenceId(message.entity_type, message.entity_id)
         try:
-            handler = region.handler(pid.type, message.handler)
+            handler = region.handler(message.entity_type, message.handler)
             args = handler.signature.decode_sent(message.arguments, message.digest)
             entity = region.memory.here.get(pid)
             # Hashing takes long, and an entity that is in memory knows its shard.
@@ -68,11 +73,11 @@ class Incoming:
         if region.is_stopping or message.tenure != shard.served_tenure:
             self._return(sender, message.number, acted=False)
             return
-        call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s)
+        call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s, message.trace)
         call.command_id, call.attempt, call.driver = message.command_id, message.attempt, message.driver
-        call.trace, call.hand_back = message.trace, partial(self._hand_back, sender, message)
-        self._taken.setdefault(sender, {})[message.number] = call
-        region.begin(call).add_done_callback(partial(self._ended, sender, message.number, call))
+        call.hand_back = partial(self._hand_back, sender, message)
+        self._taken[sender][message.number] = call
+        region.begin(call).add_done_callback(partial(self._ended, sender, message.number, call), context=self._context)
         call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
@@ -83,7 +88,8 @@ class Incoming:
 
     def _ended(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
         """Replies to the sender of a call that has ended, unless it goes on elsewhere."""
-        self._taken.get(sender, {}).pop(number, None)
+        if sender in self._taken:
+            self._taken[sender].pop(number, None)
         if not future.cancelled():
             error = future.exception() or self._reply(sender, number, call, future.result())
             if error is not None:

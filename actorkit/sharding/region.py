@@ -39,6 +39,7 @@ _log = structlog.get_logger("actorkit.sharding")
 
 _POLL_S: Final = 0.01
 """The interval at which stopping looks if it is done: a rare wait for many things, not worth a signal from each."""
+_CACHED_SHARDS_MAX: Final = 16_384
 
 
 class Region:
@@ -66,6 +67,9 @@ class Region:
         self.on_register: Callable[[EntityType], None] = lambda _: None
         """Called with each entity type when it is first used."""
         self._order = 0
+        self._id_prefix = f"{node.incarnation}-"
+        self._cached_shards: dict[PersistenceId, Shard] = {}
+        """The shards of recently called entities of other nodes. Hashing an id is slow."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.is_stopping = False
         """True once stopping has begun: only what is in progress is brought to its end."""
@@ -157,11 +161,11 @@ class Region:
                 f"{call!r} was already awaited, sent or closed. Call the method again to make a new call."
             )
         call.progress, call.future = "queued", loop.create_future()
-        call.order = self._order = self._order + 1
-        call.command_id = call.command_id or f"{self._node.incarnation}-{call.order}"
+        call.order = self._order = order = self._order + 1
+        call.command_id = call.command_id or f"{self._id_prefix}{order}"
         within_s = self._services.settings.deadline_default_s if call.deadline_s is None else call.deadline_s
-        call.begun_s = loop.time()
-        call.deadline = call.begun_s + within_s
+        call.begun_s = now_s = loop.time()
+        call.deadline = now_s + within_s
         bucket = self._deadlines.recent.get(within_s)
         call.bucket = bucket = self._deadlines.within(within_s) if bucket is None else bucket
         bucket[call] = None
@@ -172,9 +176,17 @@ class Region:
             # No earlier call can be at another node: an entity comes into memory only once all of these are back.
             self.memory.take(entity, call)
         else:
-            self.routing.submit(self.shard_of(str(call.pid)), call)
+            self.routing.submit(self._cached_shards.get(call.pid) or self._find_shard(call.pid), call)
             self.router.carry_out()
         return call.future
+
+    def _find_shard(self, pid: PersistenceId) -> Shard:
+        shard = self.shard_of(str(pid))
+        if not shard.direct:
+            if len(self._cached_shards) >= _CACHED_SHARDS_MAX:
+                self._cached_shards.clear()
+            self._cached_shards[pid] = shard
+        return shard
 
     def drives(self, call: Call[Any]) -> bool:
         """True unless the call is a step of a workflow that another node may run by now.
@@ -268,7 +280,7 @@ class Region:
         """The handler of an entity type. Raises ``ConfigurationError`` where there is none."""
         if not name:
             return DELIVERY
-        handlers = self.known(entity_type).by_stored_name
+        handlers = (self._types.get(entity_type) or self.known(entity_type)).by_stored_name
         if name not in handlers:
             raise ConfigurationError(
                 f"{entity_type} has no handler {name!r} in the program of node {self._node.name}. It has: "

@@ -91,7 +91,8 @@ class Router:
         call = self._routing.answered(peer.address, message.number)
         if call is not None:
             _end(call, message)
-        self.carry_out()
+        if self._routing.effects:
+            self.carry_out()
 
     def _tick(self) -> None:
         self._timer = None
@@ -103,23 +104,24 @@ class Router:
 
     def carry_out(self) -> None:
         """Sends, delivers and ends calls as routing has decided."""
-        while effects := self._routing.poll():
-            for effect in effects:
+        routing = self._routing
+        while routing.effects:
+            for effect in routing.poll():
                 if isinstance(effect, Shed):
                     effect.call.fail(effect.error)
                 elif effect.node is None:
                     self._deliver(effect.shard, effect.call)
                 elif (failure := self._send(effect.node, effect)) is not None:
-                    self._routing.answered(effect.node, effect.number)
+                    routing.answered(effect.node, effect.number)
                     effect.call.fail(failure)
-        if self._routing.waiting and self._timer is None:
+        if routing.waiting and self._timer is None:
             self._timer = self._loop.call_later(TICK_S, self._tick)
 
     def _send(self, node: str, dispatch: Dispatch) -> CallError | None:
         """Sends a call, or returns why it surely was not sent."""
         call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
-        if not self._drives(call):
+        if call.driver is not None and not self._drives(call):
             return Unavailable(str(call.pid), "the calling workflow run has moved to another node")
         if remaining_s <= 0:
             return Unavailable(str(call.pid), "too little time was left before the deadline to send the call")
@@ -135,13 +137,13 @@ class Router:
 
 def _message(dispatch: Dispatch, remaining_s: float, age_s: float, stamp: int) -> RemoteCall:
     call = dispatch.call
-    signature, args = call.handler.signature, call.args
+    signature, args, (entity_type, entity_id) = call.handler.signature, call.args, call.pid
     return RemoteCall(
         dispatch.number,
         dispatch.shard.number,
         dispatch.tenure,
-        call.pid.type,
-        call.pid.id,
+        entity_type,
+        entity_id,
         call.handler.name,
         signature.encode(args),
         call.command_id,

@@ -22,9 +22,12 @@ before anything of a later one arrives. Pure: after every input, the shell carri
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
 
 from actorkit._util.clock import Randomness
 from actorkit.errors import CallError, Overloaded, Unavailable
@@ -41,7 +44,7 @@ _NO_OWNERS: Final = "no node of the cluster owns shards, because all have owns=F
 _by_order = attrgetter("order")
 
 
-class Dispatch(NamedTuple):
+class Dispatch(msgspec.Struct, frozen=True):
     """Send the call to that node, under that tenure and number; without a node, deliver it to its entity here."""
 
     call: Call[Any]
@@ -51,11 +54,16 @@ class Dispatch(NamedTuple):
     number: int = 0
 
 
-class Shed(NamedTuple):
+class Shed(msgspec.Struct, frozen=True):
     """End the call: it was not sent. (After an earlier attempt its outcome is unknown all the same.)"""
 
     call: Call[Any]
     error: CallError
+
+
+def _may_follow(shard: Shard, node: str | None) -> bool:
+    """True if a call to ``node`` cannot overtake the shard's calls that are out."""
+    return not shard.out or shard.out_to == (node, shard.owner_tenure)
 
 
 class Routing:
@@ -66,11 +74,12 @@ class Routing:
         self._settings = settings
         self._connected: set[str] = set()
         self._has_owners = True
-        self._out: dict[str, dict[int, Dispatch]] = {}
+        self._out: defaultdict[str, dict[int, Dispatch]] = defaultdict(dict)
         """The calls that are out, by node and number, in the order of sending."""
         # A node that was started again must not take answers to its predecessor for its own.
         self._number = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
-        self._effects: list[Dispatch | Shed] = []
+        self.effects: list[Dispatch | Shed] = []
+        """What ``poll`` will return."""
         self.waiting = 0
         """The number of calls that wait."""
         self.out = 0
@@ -82,7 +91,7 @@ class Routing:
 
     def poll(self) -> list[Dispatch | Shed]:
         """Returns what is to be done now, in this order."""
-        effects, self._effects = self._effects, []
+        effects, self.effects = self.effects, []
         return effects
 
     # --------------------------------------------------------------------------------------------------------- calls
@@ -94,15 +103,17 @@ class Routing:
             # Those whose deadline has passed only take up room, and the oldest pass first.
             self._wait(shard, self.take_waiting(shard))
         if shard.direct and not shard.out:
-            self._effects.append(Dispatch(call, shard))
+            self.effects.append(Dispatch(call, shard))
         elif len(shard.waiting) >= settings.buffer_max_calls:
             what = f"the call buffer of shard {shard.number}"
             full = Overloaded(what, limit=settings.buffer_max_calls, setting="ShardingSettings.buffer_max_calls")
-            self._effects.append(Shed(call, full))
+            self.effects.append(Shed(call, full))
         elif self.waiting + self.out >= settings.calls_max:
             what = "the queue of calls that wait for shards or other nodes"
             full = Overloaded(what, limit=settings.calls_max, setting="ShardingSettings.calls_max")
-            self._effects.append(Shed(call, full))
+            self.effects.append(Shed(call, full))
+        elif not shard.waiting and (node := self.owner(shard)) is not None and _may_follow(shard, node):
+            self._dispatch(call, shard, node)
         else:
             self._wait(shard, [call])
             self.go_on(shard)
@@ -119,24 +130,28 @@ class Routing:
 
     def go_on(self, shard: Shard) -> None:
         """Lets what waits for the shard go on, if it may; called too when the shard was acquired."""
-        node, tenure = self.owner(shard), shard.owner_tenure
-        if not shard.waiting or (node is None and not shard.direct) or (shard.out and shard.out_to != (node, tenure)):
-            return
-        for call in self.take_waiting(shard):
-            self._number += 1
-            dispatch = Dispatch(call, shard, node, tenure, self._number)
-            self._effects.append(dispatch)
-            if node is not None:
-                self._out.setdefault(node, {})[self._number] = dispatch
-                shard.out, shard.out_to = shard.out + 1, (node, tenure)
-                self.out += 1
+        node = self.owner(shard)
+        if shard.waiting and (node is not None or shard.direct) and _may_follow(shard, node):
+            for call in self.take_waiting(shard):
+                self._dispatch(call, shard, node)
+
+    def _dispatch(self, call: Call[Any], shard: Shard, node: str | None) -> None:
+        number = self._number = self._number + 1
+        dispatch = Dispatch(call, shard, node, shard.owner_tenure, number)
+        self.effects.append(dispatch)
+        if node is not None:
+            self._out[node][number] = dispatch
+            shard.out, shard.out_to = shard.out + 1, (node, shard.owner_tenure)
+            self.out += 1
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
         """Ends a sending that was answered or could not be made, and returns its call; ``None`` for an old answer."""
         sent = self._take_out(node, number)
-        if sent is not None and sent.shard.waiting:
+        if sent is None:
+            return None
+        if sent.shard.waiting:
             self.go_on(sent.shard)
-        return None if sent is None else sent.call
+        return sent.call
 
     def returned(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> None:
         """Takes back the calls that a node has returned, of which some may have ``acted``."""
@@ -154,7 +169,7 @@ class Routing:
         return back
 
     def _take_out(self, node: str, number: int) -> Dispatch | None:
-        sent = self._out.get(node, {}).pop(number, None)
+        sent = self._out[node].pop(number, None) if node in self._out else None
         if sent is not None:
             sent.shard.out -= 1
             self.out -= 1
@@ -171,7 +186,7 @@ class Routing:
             for call in self.take_waiting(shard):
                 if not self._has_owners and call.deadline <= now + TICK_S:
                     # Its deadline would not say what is wrong.
-                    self._effects.append(Shed(call, Unavailable(str(call.pid), _NO_OWNERS)))
+                    self.effects.append(Shed(call, Unavailable(str(call.pid), _NO_OWNERS)))
                 else:
                     self._wait(shard, [call])
             self.go_on(shard)
