@@ -7,7 +7,7 @@ of it. It knows how far it has come, because that decides how it ends when its d
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Coroutine, Generator
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from actorkit._util.deadlines import Bucket
 
-__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Kind", "Progress"]
+__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Kind", "Progress", "RemoteCaller"]
 
 R = TypeVar("R")
 
@@ -63,6 +63,18 @@ class CallTarget(Protocol):
         ...
 
 
+class RemoteCaller(Protocol):
+    """The other node that has sent a call."""
+
+    def ended(self, call: Call[Any]) -> None:
+        """Called once, as soon as the call's future is done. It is much cheaper than a callback of the future."""
+        ...
+
+    def hand_back(self, call: Call[Any]) -> None:
+        """Returns a call that this node cannot run."""
+        ...
+
+
 class _Nowhere:
     """The target of calls that are made within entities."""
 
@@ -92,12 +104,12 @@ class Call(Coroutine[Any, Any, R]):
         "deadline_s",
         "driver",
         "future",
-        "hand_back",
         "handler",
         "key",
         "order",
         "pid",
         "progress",
+        "remote",
         "target",
         "trace",
     )
@@ -137,8 +149,8 @@ class Call(Coroutine[Any, Any, R]):
         """Grows with each call that enters its region."""
         self.driver: tuple[int, int] | None = None
         """The shard of the run whose step this is, if any, and the epoch since which the run's node has owned it."""
-        self.hand_back: Callable[[Call[Any]], None] | None = None
-        """Returns a call that this node cannot run to the node that sent it; ``None`` for local calls."""
+        self.remote: RemoteCaller | None = None
+        """``None`` for a call that was made on this node."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if handler.kind == "query":
@@ -218,6 +230,8 @@ class Call(Coroutine[Any, Any, R]):
         self.bucket.pop(self, None)
         if not self.future.done():
             self.future.set_result(reply)
+            if self.remote is not None:
+                self.remote.ended(self)
 
     def fail(self, error: CallError) -> None:
         """Ends the call with an error, and its deadline with it."""
@@ -229,13 +243,19 @@ class Call(Coroutine[Any, Any, R]):
             error = OutcomeUnknown(
                 str(self.pid), f"an earlier attempt may have been executed, and the retry failed ({error})"
             )
+        self._raise(error)
+
+    def _raise(self, error: CallError) -> None:
         self.future.set_exception(error)
+        if self.remote is not None:
+            self.remote.ended(self)
 
     def withdraw(self) -> None:
         """Ends the call here without an answer; it goes on at another node."""
         self.progress = "ended"
         self.bucket.pop(self, None)
-        self.future.cancel()
+        if self.future.cancel() and self.remote is not None:
+            self.remote.ended(self)
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:
         """Resets the call, so that it is handled again. False: its caller has been answered already."""
@@ -252,7 +272,7 @@ class Call(Coroutine[Any, Any, R]):
         if self.progress == "queued" or self.handler.kind == "query":
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
         elif not self.future.done():
-            self.future.set_exception(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
+            self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
 
 
 def _after_others(future: asyncio.Future[R]) -> Generator[None, None, R]:

@@ -76,8 +76,8 @@ class Entity:
     repetitions: Repetitions | None = None
     has_keys: bool = True
     """False if the journal had no idempotency key of it when it was opened."""
-    answers: deque[Answer] | None = None
-    """The answers that wait at the output gate, in order."""
+    answers: list[Answer] | deque[Answer] | None = None
+    """The answers that wait at the output gate, in order. A single one is in a list, which is cheaper to make."""
     under_way: int = 0
     """Appends that have no result yet."""
     looks_up: bool = False
@@ -205,7 +205,9 @@ class Entity:
         """Handles a call that is surely no repetition, or one message of it. False: this activation has ended."""
         caller.progress = "running"
         time_us, is_last = self.services.clock.wall_us(), True
-        decision = here.decision = Decision(self, caller, time_us if time_us > self.time_us else self.time_us)
+        if time_us < self.time_us:
+            time_us = self.time_us
+        decision = here.decision = Decision(self, caller, time_us)
         if message is not None:
             decision.call, decision.settles, is_last = message.call, message.settles, message.is_last
             if message.settles.name is not None:
@@ -384,8 +386,11 @@ class Entity:
 
     def _hold(self, answer: Answer) -> None:
         if self.answers is None:
-            self.answers = deque()
-        self.answers.append(answer)
+            self.answers = [answer]
+        elif type(self.answers) is deque:
+            self.answers.append(answer)
+        else:
+            self.answers = deque((*self.answers, answer))
         if answer.size_bytes:
             self.services.answers_bytes += answer.size_bytes
 
@@ -450,15 +455,15 @@ class Entity:
         """Lets out what may leave, in order; nothing, once the activation has ended, as it has if the shard is lost."""
         if self.ended:
             return
-        answers = self.answers
-        while answers:
+        while answers := self.answers:
             answer = answers[0]
             if not answer.durable:
                 return
             if answer.append is None and not self.shard.lease_is_valid():
                 self.shard.wait_for_lease(self.release)
                 return
-            if answers.popleft().size_bytes:
+            del answers[0]
+            if answer.size_bytes:
                 self.services.answers_bytes -= answer.size_bytes
             self.let_out(answer)
         self.answers = None

@@ -8,11 +8,11 @@ dropped as long as the connection lives, or its sender would wait in vain.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from contextvars import Context
-from functools import partial
+from collections import defaultdict, deque
 from math import inf
 from typing import Any, Final
+
+import msgspec
 
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
@@ -32,6 +32,25 @@ leave room for others; one that does not fit is made again when it is wanted. Wh
 there and in the journal, so it waits."""
 
 
+class _Sending(msgspec.Struct, eq=False):
+    """One sending of another node's call. Implements ``RemoteCaller``."""
+
+    incoming: Incoming
+    sender: str
+    number: int
+    attempt: int
+
+    def ended(self, call: Call[Any]) -> None:
+        incoming = self.incoming
+        if not incoming.ended:
+            incoming.loop.call_soon(incoming.send_replies)
+        incoming.ended.append((self, call))
+
+    def hand_back(self, call: Call[Any]) -> None:
+        call.withdraw()
+        self.incoming.return_call(self.sender, self.number, acted=call.attempt > self.attempt)
+
+
 class Incoming:
     """The owner's side of a region."""
 
@@ -42,8 +61,9 @@ class Incoming:
         """Calls that were taken and have not ended, by sender and number."""
         self._returns: dict[str, dict[int, bool]] = {}
         """Calls to return after this turn of the loop, by sender and number, each with whether it may be stored."""
-        self._context = Context()
-        """Replies need no context variables. Without this context, each callback would get a copy of the current."""
+        self.loop = asyncio.get_running_loop()
+        self.ended: deque[tuple[_Sending, Call[Any]]] = deque()
+        """Calls that have ended in this turn of the loop. Their replies are sent together after it."""
         self.received = 0
         """Count of calls received from other nodes, repetitions included."""
         remoting.register(RemoteCall, self._take)
@@ -52,11 +72,13 @@ class Incoming:
         self.received += 1
         sender, region = peer.address, self._region
         region.stamps.observe(message.stamp)
-        pid = PersistenceId(message.entity_type, message.entity_id)
+        # A plain tuple finds the entity too, and is made much faster.
+        key: Any = message.entity_type, message.entity_id
+        entity = region.memory.here.get(key)
+        pid = PersistenceId(*key) if entity is None else entity.pid
         try:
             handler = region.handler(message.entity_type, message.handler)
             args = handler.signature.decode_sent(message.arguments, message.digest)
-            entity = region.memory.here.get(pid)
             # Hashing takes long, and an entity that is in memory knows its shard.
             shard = region.shard_of(str(pid)) if entity is None else region.shards[entity.shard.number]
             if message.shard != shard.number:
@@ -71,13 +93,13 @@ class Incoming:
             self._fail(sender, message.number, pid, Unavailable(str(pid), why))
             return
         if region.is_stopping or message.tenure != shard.served_tenure:
-            self._return(sender, message.number, acted=False)
+            self.return_call(sender, message.number, acted=False)
             return
         call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s, message.trace)
         call.command_id, call.attempt, call.driver = message.command_id, message.attempt, message.driver
-        call.hand_back = partial(self._hand_back, sender, message)
+        call.remote = _Sending(self, sender, message.number, message.attempt)
         self._taken[sender][message.number] = call
-        region.begin(call).add_done_callback(partial(self._ended, sender, message.number, call), context=self._context)
+        region.begin(call)
         call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
@@ -86,14 +108,23 @@ class Incoming:
             if call.progress == "queued":
                 call.withdraw()
 
-    def _ended(self, sender: str, number: int, call: Call[Any], future: asyncio.Future[Any]) -> None:
-        """Replies to the sender of a call that has ended, unless it goes on elsewhere."""
-        if sender in self._taken:
-            self._taken[sender].pop(number, None)
-        if not future.cancelled():
-            error = future.exception() or self._reply(sender, number, call, future.result())
-            if error is not None:
-                self._fail(sender, number, call.pid, error)
+    def send_replies(self) -> None:
+        """Replies to the senders of the calls that have ended, except for calls that go on elsewhere."""
+        ended, taken = self.ended, self._taken
+        try:
+            while ended:
+                sending, call = ended.popleft()
+                sender, number, future = sending.sender, sending.number, call.future
+                if sender in taken:
+                    taken[sender].pop(number, None)
+                if not future.cancelled():
+                    error = future.exception() or self._reply(sender, number, call, future.result())
+                    if error is not None:
+                        self._fail(sender, number, call.pid, error)
+        finally:
+            if ended:
+                # The loop reports the exception, and the other calls still get their replies.
+                self.loop.call_soon(self.send_replies)
 
     def _reply(self, sender: str, number: int, call: Call[Any], value: object) -> CallError | None:
         """Sends a reply. Returns the error that the caller gets instead, where it cannot travel or finds no room."""
@@ -129,14 +160,10 @@ class Incoming:
             unknown = OutcomeUnknown(str(pid), f"its error cannot be sent to the caller: {unfit}")
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(unknown, str(pid)), stamp), inf)
 
-    def _hand_back(self, sender: str, message: RemoteCall, call: Call[Any]) -> None:
-        call.withdraw()
-        self._return(sender, message.number, acted=call.attempt > message.attempt)
-
-    def _return(self, sender: str, number: int, *, acted: bool) -> None:
+    def return_call(self, sender: str, number: int, *, acted: bool) -> None:
         """Returns a call to its sender, with the others of this turn of the loop; the sender puts them in order."""
         if not self._returns:
-            asyncio.get_running_loop().call_soon(self._send_returns)
+            self.loop.call_soon(self._send_returns)
         self._returns.setdefault(sender, {})[number] = acted
 
     def _send_returns(self) -> None:

@@ -193,7 +193,7 @@ class Region:
 
         Asked whenever a call goes out, since it may have waited for long, and have been begun by that node since.
         """
-        if call.driver is None or call.hand_back is not None:
+        if call.driver is None or call.remote is not None:
             return True
         shard = self.shards[call.driver[0]]
         return shard.tenure == call.driver[1] and shard.lease_is_valid()
@@ -229,8 +229,8 @@ class Region:
         self._evicted(shard)
         unanswered = [call for call in self.memory.drop(shard) if not call.has_ended]
         for call in sorted([*unanswered, *self.routing.take_waiting(shard)], key=attrgetter("order")):
-            if call.hand_back is not None:
-                call.hand_back(call)
+            if call.remote is not None:
+                call.remote.hand_back(call)
             else:
                 self.routing.submit(shard, call)
         self.router.carry_out()

@@ -122,7 +122,7 @@ async def test_a_call_for_a_shard_that_is_not_its_entitys_is_refused_whether_it_
     for _ in range(2):
         wire.call(wrong)
         wire.call(CALL)
-        wire.region.here[PID] = SimpleNamespace(shard=SimpleNamespace(number=SHARD))
+        wire.region.here[PID] = SimpleNamespace(pid=PID, shard=SimpleNamespace(number=SHARD))
     assert len(wire.region.entered) == 2
     replies = wire.replies()
     assert [reply.failure is not None and reply.failure.kind for reply in replies] == ["unavailable"] * 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import pytest
@@ -205,7 +206,7 @@ async def test_calls_of_other_nodes_go_on_only_where_nobody_else_has_owned_the_s
     shard.raise_epoch(shard.epoch)
     calls: list[Any] = [system.get(Account, "a").note(f"{number + 1}") for number in range(3)]
     for call in calls:
-        call.hand_back = back.append
+        call.remote = SimpleNamespace(hand_back=back.append, ended=lambda call: None)
         region.begin(call)
     if others:
         await take_over(journal.inner, 0)
