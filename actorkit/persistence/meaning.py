@@ -9,11 +9,11 @@ gives equal values equal bytes: the order of a set, a field more that has its de
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
-from itertools import chain
+from itertools import chain, repeat
 from operator import attrgetter
 from typing import Any, Final, cast
 from uuid import UUID
@@ -24,7 +24,17 @@ from msgspec import inspect
 from actorkit.persistence.model_types import is_model, is_same_model
 from actorkit.persistence.models import info_of, layout_of
 
-__all__ = ["NO_DEFAULT", "altered", "canonical", "fields_of", "is_deeper_than", "parts_of", "shared"]
+__all__ = [
+    "NO_DEFAULT",
+    "altered",
+    "canonical",
+    "factories_of",
+    "fields_of",
+    "is_deeper_than",
+    "parts_of",
+    "shared",
+    "within",
+]
 
 NO_DEFAULT: Final = object()
 """Stands for the default of a field that has none."""
@@ -183,11 +193,12 @@ def _is_fixed(cls: Any) -> bool:
 # ------------------------------------------------------------------------------------------------------ which are equal
 
 
-def canonical(value: Any) -> Any:
+def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     """Plain values that are equal, and have equal bytes, for whatever equals ``value``.
 
     Of a moment its zone counts, since a program can tell. Fields of records that have their default are left out, so
-    that a later release, which has more of them, gives the same.
+    that a later release, which has more of them, gives the same. ``defaults`` replaces the canonical
+    results of default factories, by the ``id`` of each factory.
     """
     cls: Any = value.__class__
     if cls in _OWN_CANONICAL:
@@ -201,29 +212,30 @@ def canonical(value: Any) -> Any:
     # Loops and ``map`` take one stack frame for each level of a nested value; generators would take several.
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
-        keys = [*map(_encode, map(canonical, mapping))]
-        return dict(sorted(zip(keys, [*map(canonical, mapping.values())], strict=True)))
+        keys = [*map(_encode, map(canonical, mapping, repeat(defaults)))]
+        return dict(sorted(zip(keys, [*map(canonical, mapping.values(), repeat(defaults))], strict=True)))
     if isinstance(value, set | frozenset):
-        return sorted([*map(_encode, map(canonical, cast("set[Any]", value)))])
+        return sorted([*map(_encode, map(canonical, cast("set[Any]", value), repeat(defaults)))])
     if isinstance(value, datetime | time):
         return msgspec.to_builtins(value)
     if is_model(cls):
-        return _canonical_model(value)
+        return _canonical_model(value, defaults)
     if fields := fields_of(cls):
         meant: dict[str, Any] = {}
         for name, default in sorted(fields):
-            each = canonical(getattr(value, name))
-            if each is not msgspec.UNSET and each != canonical(default()):
+            each = canonical(getattr(value, name), defaults)
+            usual = defaults[id(default)] if defaults and id(default) in defaults else canonical(default())
+            if each is not msgspec.UNSET and each != usual:
                 meant[name] = each
         # Records of a union may have equal fields, and are told by their tags.
         tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
         return {**({} if tag is None else {"": tag}), **meant}
     if isinstance(value, list | tuple):
-        return [canonical(each) for each in cast("list[Any]", value)]
+        return [canonical(each, defaults) for each in cast("list[Any]", value)]
     return value
 
 
-def _canonical_model(model: Any) -> dict[Any, Any]:
+def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any, Any]:
     """The same as for a dataclass with these fields. A discriminator always counts, as the tag of a struct does."""
     layout = layout_of(model.__class__)
     varying = _varying_defaults(model.__class__)
@@ -233,7 +245,7 @@ def _canonical_model(model: Any) -> dict[Any, Any]:
         if name in layout.foreign:
             if value != usual:
                 meant[name] = canonical(layout.foreign[name].dump(value))
-        elif (each := canonical(value)) != canonical(usual) or name in layout.constants:
+        elif (each := canonical(value, defaults)) != canonical(usual) or name in layout.constants:
             meant[name] = each
     return {**meant, **canonical(model.model_extra or {})}
 
@@ -249,7 +261,7 @@ def _may_vary(generated: Any) -> bool:
     """Collections and records have a factory because they are mutable. A single value has one because it varies."""
     if is_model(generated.__class__):
         return bool(_varying_defaults(generated.__class__))
-    return _within(generated) is None
+    return within(generated) is None
 
 
 def _canonical_decimal(value: Decimal) -> Any:
@@ -266,15 +278,15 @@ def is_deeper_than(value: Any, levels: int) -> bool:
     """True if records and collections are nested in more than this many levels, or contain themselves."""
     level = [value]
     for _ in range(levels + 1):
-        within = [parts for parts in map(_within, level) if parts is not None]
-        if not within:
+        inner = [parts for parts in map(within, level) if parts is not None]
+        if not inner:
             return False
         # By identity, so that an object in many places is followed once.
-        level = [*{id(part): part for part in chain.from_iterable(within) if type(part) not in _ATOMS}.values()]
+        level = [*{id(part): part for part in chain.from_iterable(inner) if type(part) not in _ATOMS}.values()]
     return True
 
 
-def _within(value: Any) -> Iterable[Any] | None:
+def within(value: Any) -> Iterable[Any] | None:
     """The values in a record or a collection; ``None`` for anything else."""
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
@@ -306,6 +318,13 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
     if not isinstance(info, _RECORDS):
         return ()
     return tuple((field.name, _default_of(field)) for field in info.fields)
+
+
+@cache
+def factories_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
+    """The fields of a record that have a ``default_factory``, each with it. Pydantic models are left out."""
+    fields = () if is_model(cls) else fields_of(cls)
+    return tuple((name, default) for name, default in fields if getattr(default, "func", None) is not _itself)
 
 
 @cache

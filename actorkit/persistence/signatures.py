@@ -11,7 +11,7 @@ from __future__ import annotations
 import collections.abc
 import inspect
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import deepcopy
 from hashlib import blake2b
 from types import UnionType
@@ -24,6 +24,7 @@ from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plai
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
 from actorkit.persistence.model_types import storable
 from actorkit.persistence.models import dumped, validated
+from actorkit.persistence.varying_defaults import earlier_defaults
 
 __all__ = ["Signature", "hints_of"]
 
@@ -81,6 +82,8 @@ class Signature:
         """The parameters in the order of a digest, each with its place and its default."""
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
         """True if calls may mean the same to a release that does not know all of their parts."""
+        self.earlier_arguments: Callable[[str, tuple[Any, ...]], Iterable[tuple[Any, ...]]] | None = None
+        """For arguments that contain a digest: gives those that the same call to this entity type once had."""
 
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
         name, default = parameter.name, parameter.default
@@ -185,29 +188,37 @@ class Signature:
             if len(known) == len(members):
                 raise
             args = self.decode(_encode(known))
-            if self.digest(args) != digest:
+            if self.digest(args) != digest and digest not in self.earlier_digests(args):
                 raise
             return args
         # The digest alone does not tell: what is a default here may have been none there.
         may_lack = self.has_records and self.digest(args) != digest
-        if may_lack and Counter(_names_in(arguments)) - Counter(_names_in(self.encode(args))):
+        lacks = may_lack and Counter(_names_in(arguments)) - Counter(_names_in(self.encode(args)))
+        if lacks and digest not in self.earlier_digests(args):
             raise TypeError("the node runs another release, which does not know all the fields that were sent")
         return args
 
     def _about_arguments(self, error: Exception) -> str:
         return f"{self.where}: {error}".replace("at `$.", "at `").replace("at `", "in the argument `")
 
-    def digest(self, bound: tuple[Any, ...]) -> bytes:
+    def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
         """Tells calls that mean something else apart, and those of another handler."""
         values: list[Any] = [self.name]
         for name, place, default in self._by_name:
-            if (value := canonical(bound[place])) != default:
+            if (value := canonical(bound[place], defaults)) != default:
                 values.append((name, value))
         return blake2b(_encode(values), digest_size=16).digest()
 
-    def is_digest_of(self, stored: bytes, bound: tuple[Any, ...]) -> bool:
+    def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
+        """Yields the digests that this call had while a field's default was another one, such as yesterday's date."""
+        if self.earlier_arguments is not None:
+            yield from map(self.digest, self.earlier_arguments(entity_type, bound))
+        elif self.has_records:
+            yield from (self.digest(bound, defaults) for defaults in earlier_defaults(bound))
+
+    def is_digest_of(self, stored: bytes, bound: tuple[Any, ...], entity_type: str = "") -> bool:
         """True if the digest stored with an idempotency key is that of this call, whichever release stored it."""
-        if stored == self.digest(bound):
+        if stored == self.digest(bound) or stored in self.earlier_digests(bound, entity_type):
             return True
         # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
         while stored != blake2b(self.name.encode() + b"\0" + _encode(bound), digest_size=16).digest():

@@ -329,7 +329,7 @@ class Dispatcher:
     def _key_of(self, step: Step[Any]) -> str:
         """The same for all attempts of the step, and for no other step of any run."""
         named = f"{self._stream}\n{self._saver.began_at}{self._saver.key_salt}\n{step.name}\n{step.number}"
-        if self._dropped and self._dropped.get(step.key, step.digest) != step.digest:
+        if self._dropped and not step.has_digest(self._dropped.get(step.key, step.digest)):
             # After a rewind, a step with other arguments is another step.
             named += f"\n{step.digest.hex()}"
         return blake2b(named.encode(), digest_size=16).hexdigest()

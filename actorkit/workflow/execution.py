@@ -219,7 +219,7 @@ class Execution(Follower):
             self._is_cancelled_late = not main.cancel()
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
-            if step is None or step.digest != outcome.digest:
+            if step is None or not step.has_digest(outcome.digest):
                 raise Unfit(self._unfit(outcome, step))
             repeatable = step.is_repeatable(outcome)
             self._settle(step, outcome)

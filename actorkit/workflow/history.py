@@ -7,7 +7,7 @@ run, as after a pause, one of them learns that it is late, and nothing is stored
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
 
@@ -21,6 +21,7 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
+from actorkit.persistence.signatures import Signature
 from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import refusal_as_stored
@@ -255,7 +256,7 @@ class RunHistory(
         state = self.state
         if not state.phase:
             self._begin(beginning)
-        elif (state.next or state).digest != beginning.digest:
+        elif not _has_digest(self.workflow, beginning, (state.next or state).digest):
             raise Rejected(
                 f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
             )
@@ -586,7 +587,28 @@ class RunHistory(
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 
 
+def _has_digest(workflow: Any, beginning: Beginning, stored: bytes) -> bool:
+    return stored == beginning.digest or stored in _earlier_digests(workflow.signature, beginning)
+
+
+def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[bytes]:
+    try:
+        return signature.earlier_digests(signature.decode(beginning.arguments))
+    except TypeError:  # the arguments are those of another version of the workflow
+        return ()
+
+
+def _earlier_beginnings(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
+    """The arguments that a ``start`` or ``replace`` of the workflow with this name had under earlier defaults."""
+    for runs in RunHistory.__subclasses__():
+        if getattr(runs.workflow, "name", None) == name:
+            for digest in _earlier_digests(runs.workflow.signature, bound[0]):
+                yield (msgspec.structs.replace(bound[0], digest=digest),)
+
+
 HANDLERS: Final = entity_type_of(RunHistory).handlers
+HANDLERS["start"].signature.earlier_arguments = _earlier_beginnings
+HANDLERS["replace"].signature.earlier_arguments = _earlier_beginnings
 """The commands and queries of every run, by name."""
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from hashlib import blake2b
 from random import Random
 from reprlib import Repr
@@ -17,6 +18,7 @@ from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.meaning import canonical
+from actorkit.persistence.varying_defaults import earlier_defaults
 from actorkit.workflow.closures import closure_call, result_encoding
 from actorkit.workflow.execution import Again, Execution, current_execution
 from actorkit.workflow.parts import checked_channel, encode_part
@@ -158,6 +160,7 @@ class Run:
         """
         work = closure_call(name, function, attempts, timeout_s)
         step = self._execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+        step.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await step.future)
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
@@ -177,7 +180,9 @@ class Run:
         name = f"signal {signal.__name__}"
         wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
         reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
-        return cast("T", await self._execution.begin_step(name, wait.about, wait, reply).future)
+        step = self._execution.begin_step(name, wait.about, wait, reply)
+        step.earlier_digests = partial(_earlier_digests, about)
+        return cast("T", await step.future)
 
     def publish(self, part: object, *, channel: str = "") -> None:
         """Streams a chunk of output to the readers of `RunReference.parts`. In a step, use `actorkit.publish`.
@@ -230,10 +235,14 @@ def in_workflow() -> bool:
     return current_execution() is not None
 
 
-def digest_of(value: object) -> bytes:
+def _earlier_digests(value: object) -> Iterator[bytes]:
+    return (digest_of(value, defaults) for defaults in earlier_defaults(value))
+
+
+def digest_of(value: object, defaults: Mapping[int, Any] | None = None) -> bytes:
     """A digest that differs for unequal values. Raises ``DeclarationError`` if the value cannot be serialized."""
     try:
-        return blake2b(msgspec.msgpack.encode(canonical(value)), digest_size=16).digest()
+        return blake2b(msgspec.msgpack.encode(canonical(value, defaults)), digest_size=16).digest()
     except RecursionError:
         raise DeclarationError("The value of about= is nested too deeply, or contains itself. Flatten it.") from None
     except (TypeError, ValueError, OverflowError) as error:

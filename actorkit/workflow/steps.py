@@ -58,7 +58,10 @@ class StepFunction(Generic[P, R]):
         # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
         kept = bound if signature.arguments_are_values else signature.encode(bound)
         work = FunctionCall(partial(self._begin, kept), self.attempts, self.timeout_s, self._slot)
-        result: R = await execution.begin_step(self.name, signature.digest(bound), work, signature.reply).future
+        begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
+        if signature.has_records:
+            begun.earlier_digests = partial(signature.earlier_digests, bound)
+        result: R = await begun.future
         return result
 
     def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:

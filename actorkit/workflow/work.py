@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar
 from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
@@ -71,6 +71,7 @@ class Step(Generic[T]):
         "asked_at",
         "committed",
         "digest",
+        "earlier_digests",
         "future",
         "in_handler",
         "is_idempotent",
@@ -101,6 +102,8 @@ class Step(Generic[T]):
         self.name = name
         self.number = number
         self.digest = digest
+        self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
+        """See ``Signature.earlier_digests``. A call of an entity needs none."""
         self.work = work
         self.reply = reply
         """The encoding of its reply."""
@@ -141,6 +144,14 @@ class Step(Generic[T]):
     def is_abandoned(self) -> bool:
         """True if the function has stopped waiting for it: after a timeout, a lost race or a cancellation."""
         return self.future.cancelled()
+
+    def has_digest(self, stored: bytes) -> bool:
+        """True if a stored digest is that of this step's arguments."""
+        if stored == self.digest:
+            return True
+        if isinstance(work := self.work, Call):
+            return stored in work.handler.signature.earlier_digests(work.args, work.pid.type)
+        return self.earlier_digests is not None and stored in self.earlier_digests()
 
     async def settle(self) -> StepOutcome:
         """Waits for the outcome of a step that may have been abandoned."""
