@@ -150,21 +150,21 @@ class PersistentActor(Generic[S, E]):
         entity_type = entity.entity_type
         for event in events:
             cls = type(event)
-            if cls not in entity_type.events:
+            if cls not in entity_type.emitted:
                 if cls is Deleted:
                     raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
                 raise DeclarationError(
                     f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare. Emit an instance "
                     "of an event class that is listed in PersistentActor[State, Events]."
                 )
-            version, apply = cls.event_version, entity_type.state.appliers[cls]
+            name, version, apply = entity_type.emitted[cls]
             payload, stored = entity_type.codec.encode(event)
             if cls.event_downcaster is not None:
                 version, payload, stored = entity_type.codec.lower(stored, payload)
             decision.size_bytes += len(payload) + _RECORD_BYTES
             if decision.size_bytes > _COMMAND_MAX_BYTES:
                 self.__too_large(decision)
-            decision.events.append(NewEvent(cls.event_name, version, payload))
+            decision.events.append(NewEvent(name, version, payload))
             try:
                 if apply(entity.state, stored) is not None:
                     raise DeclarationError(

@@ -58,6 +58,8 @@ class EntityType:
         self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | origin_appliers(state, self.state_encoding)
         """The function that applies each event, the built-in ones included."""
+        self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
+        """The stored name, the version and the applier of each event that a command may emit."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}

@@ -205,7 +205,7 @@ class Entity:
         """Handles a call that is surely no repetition, or one message of it. False: this activation has ended."""
         caller.progress = "running"
         time_us, is_last = self.services.clock.wall_us(), True
-        if time_us < self.time_us:
+        if time_us < self.time_us:  # max() takes five times as long
             time_us = self.time_us
         decision = here.decision = Decision(self, caller, time_us)
         if message is not None:

@@ -78,6 +78,8 @@ class Signature:
         self._in_order = msgspec.defstruct(self.name, self._names, gc=False)
         """Gives bound arguments their names."""
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
+        self._rest_defaults = [self._defaults[count:] for count in range(len(self._names) + 1)]
+        """The defaults that follow each number of positional arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
         """The parameters in the order of a digest, each with its place and its default."""
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
@@ -119,8 +121,8 @@ class Signature:
         of its parameter's declared type, or would be another one at another node: that is told to the caller, before
         anybody else builds on it.
         """
-        if not kwargs and len(args) <= self.positional:
-            filled = args if len(args) == len(self._names) else args + self._defaults[len(args) :]
+        if not kwargs and (count := len(args)) <= self.positional:
+            filled = args + self._rest_defaults[count]
             if are_plain(filled, self._plain):
                 return filled
         if len(args) > self.positional:

@@ -14,7 +14,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.deadlines import Deadlines
-from actorkit._util.loops import elsewhere, running_loop
+from actorkit._util.loops import elsewhere
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
@@ -148,7 +148,11 @@ class Region:
         cancel the call.
         """
         loop = self._loop
-        if running_loop() is not loop:
+        try:
+            is_elsewhere = asyncio.get_running_loop() is not loop
+        except RuntimeError:
+            is_elsewhere = True
+        if is_elsewhere:
             call.close()
             raise elsewhere(f"{call!r}")
         if here.decision is not None:

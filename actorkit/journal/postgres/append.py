@@ -233,40 +233,29 @@ class _Plan:
 
     def _record(self, append: Append, shard: KnownShard, stream: KnownStream) -> None:
         """Adds the rows of an append, and advances shard and stream. The last row carries key and outcome."""
-        events, time_us, epoch, metadata = append.events, append.time_us, append.epoch, append.metadata
         log = (append.shard << POSITION_BITS) + shard.head
-        id, sequence = stream.id, stream.sequence
-        if not id:
-            id = stream.id = log + 1
-            self._created.append((id, append.stream.encode()))
+        if not stream.id:
+            stream.id = log + 1
+            self._created.append((stream.id, append.stream.encode()))
         if append.forms:
             self._forms.update(append.forms)
         key = None if append.key is None else append.key.encode()
-        if not events:
-            self._records.append((log + 1, id, None, 0, time_us, epoch, b"", b"", metadata, key, append.outcome))
+        left = len(append.events)
+        if not left:
             shard.head += 1
-            return
-        count = len(events)
-        shard.head += count
-        last = stream.sequence = sequence + count
-        for event in events:
+            self._records.append((
+                log + 1, stream.id, None, 0, append.time_us, append.epoch, b"", b"", append.metadata,
+                key, append.outcome,
+            ))  # fmt: skip
+        shard.head += left
+        for event in append.events:
             log += 1
-            sequence += 1
-            self._records.append(
-                (
-                    log,
-                    id,
-                    sequence,
-                    event.version,
-                    time_us,
-                    epoch,
-                    event.type.encode(),
-                    event.payload,
-                    metadata,
-                    key if sequence == last else None,
-                    append.outcome if sequence == last else None,
-                )
-            )
+            left -= 1
+            stream.sequence += 1
+            self._records.append((
+                log, stream.id, stream.sequence, event.version, append.time_us, append.epoch, event.type.encode(),
+                event.payload, append.metadata, None if left else key, None if left else append.outcome,
+            ))  # fmt: skip
 
     def _settle(self, n: int, append: Append) -> bool:
         settles, stream = append.settles, append.stream

@@ -46,6 +46,14 @@ _NUMBERS_WITHOUT_SEQUENCE: Final = struct.Struct(">i12sq8sq8s8sq8sq8sq")
 _RECORD_START: Final = struct.pack(">i", 11) + _BIGINT
 
 
+class _ByteaHeaders(dict[int, bytes]):
+    """The bytes before a ``bytea`` column of each size. The rows of a batch have few different sizes."""
+
+    def __missing__(self, size_bytes: int) -> bytes:
+        header = self[size_bytes] = _pair(_BYTEA, size_bytes)
+        return header
+
+
 def _array_header(rows: int, row_type: int) -> bytes:
     return struct.pack(">iiIii", 1, 0, row_type, rows, 1) if rows else struct.pack(">iiI", 0, 0, row_type)
 
@@ -61,13 +69,14 @@ def pack_records(rows: Sequence[tuple[Any, ...]], row_type: int) -> bytes:
     """Packs an array of ``batch_record``, whose OID is ``row_type``."""
     parts = [_array_header(len(rows), row_type)]
     join, pack, numbers_bytes, bigint = b"".join, _NUMBERS.pack, _NUMBERS.size - 4, _BIGINT
+    sized = _ByteaHeaders()
     for log, stream, sequence, version, time_us, epoch, name, payload, metadata, key, outcome in rows:
         rest = join((
-            _pair(_BYTEA, len(name)), name,
-            _pair(_BYTEA, len(payload)), payload,
-            _pair(_BYTEA, len(metadata)), metadata,
-            _NULL_BYTEA if key is None else _pair(_BYTEA, len(key)) + key,
-            _NULL_BYTEA if outcome is None else _pair(_BYTEA, len(outcome)) + outcome,
+            sized[len(name)], name,
+            sized[len(payload)], payload,
+            sized[len(metadata)], metadata,
+            _NULL_BYTEA if key is None else sized[len(key)] + key,
+            _NULL_BYTEA if outcome is None else sized[len(outcome)] + outcome,
         ))  # fmt: skip
         if sequence is None:
             numbers = _NUMBERS_WITHOUT_SEQUENCE.pack(
