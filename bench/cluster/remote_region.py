@@ -38,6 +38,7 @@ ONE_BY_ONE = 500
 ROUNDS = 5
 TARGET_COMMANDS = 0.6
 TARGET_COMMAND_US = 1.5
+TARGET_CPU = 1.6
 TARGET_QUERIES = 0.25
 TARGET_ONE = 2.0
 SETTLING_S = 1.0
@@ -61,10 +62,10 @@ async def _serve(journal: str, bare_port: int) -> None:
 
 
 @contextmanager
-def _other_node(*arguments: str) -> Iterator[None]:
+def _other_node(*arguments: str) -> Iterator[int]:
     process = subprocess.Popen([sys.executable, "-m", "bench.cluster.remote_region", *arguments])
     try:
-        yield
+        yield process.pid
     finally:
         process.kill()
         process.wait()
@@ -96,6 +97,17 @@ async def _rate(targets: list[Any], handler: str, each: int, *arguments: Any) ->
     return IN_FLIGHT * each / (time.perf_counter() - begin_s)
 
 
+async def _cpu_us(targets: list[Any], other: int) -> float:
+    """The CPU time of both nodes' event loops for one command. ``other`` is the process id of the other node."""
+
+    def used_ns() -> int:
+        return time.thread_time_ns() + int(Path(f"/proc/{other}/schedstat").read_text().split()[0])
+
+    begin_ns = used_ns()
+    await _rate(targets, "reserve", COMMANDS_EACH, 1)
+    return (used_ns() - begin_ns) / 1000 / (IN_FLIGHT * COMMANDS_EACH)
+
+
 async def _mean_us(target: Any, handler: str, rounds: int, *arguments: Any) -> float:
     call = getattr(target, handler)
     begin_s = time.perf_counter()
@@ -107,7 +119,7 @@ async def _mean_us(target: Any, handler: str, rounds: int, *arguments: Any) -> f
 async def _measure(directory: Path, bare_port: int) -> list[dict[str, Any]]:
     journal = f"sqlite:///{directory / 'bench.db'}"
     async with system_of("callers", journal) as system, aiohttp.ClientSession() as session:
-        with _other_node(journal, str(bare_port)):
+        with _other_node(journal, str(bare_port)) as other:
             echoes = await websocket_to(f"http://127.0.0.1:{bare_port}/echoes", session)
             ours = await _owners(system)
             pools: dict[bool, list[Any]] = {True: [], False: []}
@@ -129,6 +141,7 @@ async def _measure(directory: Path, bare_port: int) -> list[dict[str, Any]]:
                 lambda: _rate(here, "reserve", COMMANDS_EACH, 1),
                 rounds=ROUNDS,
             )
+            cpu = await interleaved(lambda: _cpu_us(there, other), lambda: _cpu_us(here, other), rounds=3 * ROUNDS)
             command = await interleaved(
                 lambda: _mean_us(there[0], "reserve", ONE_BY_ONE // 10, 1),
                 lambda: _mean_us(here[0], "reserve", ONE_BY_ONE // 10, 1),
@@ -144,6 +157,13 @@ async def _measure(directory: Path, bare_port: int) -> list[dict[str, Any]]:
             "1/s",
             *commands,
             target=TARGET_COMMANDS,
+        ),
+        result(
+            "CPU time of both event loops for a command to another node's entity, against our own node's",
+            "µs",
+            *cpu,
+            target=TARGET_CPU,
+            at_most=True,
         ),
         result(
             "one durable command at a time to another node's entity, against our own node's",
@@ -169,7 +189,7 @@ async def _measure(directory: Path, bare_port: int) -> list[dict[str, Any]]:
 
 
 def run() -> list[dict[str, Any]]:
-    """All four lines."""
+    """All five lines."""
     with scratch() as directory:
         return actorkit.run(_measure(directory, free_port()))
 

@@ -19,6 +19,7 @@ from actorkit.persistence.stamps import Stamps
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from tests.persistence.actors import Account
+from tests.persistence.kit import eventually
 
 SHARDS = 4
 HANDLERS = entity_type_of(Account).handlers
@@ -105,6 +106,40 @@ async def test_a_large_reply_waits_for_room_if_a_command_was_executed_for_it_and
     await asyncio.sleep(0)
     [reply] = wire.replies()
     assert (reply.failure and reply.failure.kind) == kind
+
+
+@pytest.mark.parametrize("progress", ["queued", "running"])
+async def test_each_way_that_a_call_ends_gives_one_reply_in_that_order(progress) -> None:
+    wire = _Wire()
+    for number in range(4):
+        wire.call(msgspec.structs.replace(CALL, number=number))
+    replied, failed, expired, withdrawn = wire.region.entered
+    expired.progress = progress
+    withdrawn.withdraw()
+    expired.expire()
+    failed.fail(Overloaded("a queue", limit=1))
+    replied.reply(1)
+    for call in wire.region.entered:
+        call.reply(2)
+    await asyncio.sleep(0)
+    assert [(reply.number, reply.failure and reply.failure.kind) for reply in wire.replies()] == [
+        (2, "unavailable" if progress == "queued" else "outcome-unknown"),
+        (1, "overloaded"),
+        (0, None),
+    ]
+
+
+async def test_a_reply_that_crashes_does_not_hold_up_the_next(monkeypatch) -> None:
+    wire, reported = _Wire(), []
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", reported.append)
+    send = wire.send
+    wire.send = lambda address, message, fill: 1 / message.number and send(address, message, fill)
+    for number in range(2):
+        wire.call(msgspec.structs.replace(CALL, number=number))
+        wire.region.entered[number].reply(1)
+    await eventually(wire.replies)
+    assert [reply.number for reply in wire.replies()] == [1]
+    assert [type(each["exception"]) for each in reported] == [ZeroDivisionError]
 
 
 async def test_a_small_reply_is_sent_however_much_waits_already() -> None:

@@ -18,6 +18,7 @@ from actorkit.errors import (
     RecoveryFailed,
     Unavailable,
 )
+from actorkit.ids import shard_of
 from actorkit.persistence.calls import Call
 from tests.persistence.actors import Account, AccountState, Put
 from tests.persistence.kit import Nodes, eventually, take_over, turns
@@ -289,3 +290,19 @@ async def test_what_has_no_answer_when_the_drain_is_over_ends_with_what_is_known
     assert asyncio.get_running_loop().time() - begun_s < 1.2
     journal.let_go()
     await stop
+
+
+async def test_the_cache_of_shards_is_bounded_and_each_call_reaches_its_own(nodes: Nodes, monkeypatch) -> None:
+    monkeypatch.setattr("actorkit.sharding.region._CACHED_SHARDS_MAX", 3)
+    journal = nodes.journal()
+    system = await nodes.start(journal, shards=4)
+    await eventually(lambda: len(system.region.served_shards) == 4)
+    for shard in system.region.shards:
+        # Until it is acquired again, its calls are routed as those to another node are.
+        shard.raise_epoch(shard.epoch)
+    calls = [system.get(Account, f"a{number // 2 % 5}").put.begin(1) for number in range(20)]
+    assert 0 < len(system.region._cached_shards) <= 3
+    assert await asyncio.gather(*calls) == [1, 2] * 5 + [3, 4] * 5
+    for number in range(5):
+        records = await journal.inner.read_stream(f"account/a{number}", after=0, limit=9)
+        assert [record.shard for record in records] == [shard_of(f"account/a{number}", 4)] * 4

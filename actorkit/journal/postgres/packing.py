@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actorkit.journal.postgres.driver import Connection, asyncpg
@@ -114,14 +114,16 @@ class _PackingStatement:
         return await self._prepared.fetch(*values)
 
 
-async def prepare(connection: Connection, text: str, *, name: str, schema: str) -> Any:
+async def prepare(
+    connection: Connection, statement: str, schema: str, prepare_unmarked: Callable[[str], Awaitable[Any]]
+) -> Any:
     """Prepares a statement that may have marked parameters, for ``fetch``. ``schema`` is quoted."""
     packed: list[tuple[int, str, int]] = []
     casts: dict[str, str] = {}
-    for number, domain in _MARK.findall(text):
+    for number, domain in _MARK.findall(statement):
         if (found := await connection.fetchrow(_FIND_DOMAIN, f"{schema}.{domain}")) is not None:
             await connection.set_builtin_type_codec(domain, schema=found[0], codec_name="bytea", format="binary")
             packed.append((int(number) - 1, domain, found[1]))
-            casts[domain] = f"::{schema}.{domain}"
-    prepared = await connection.prepare(_MARK.sub(lambda mark: f"${mark[1]}{casts.get(mark[2], '')}", text), name=name)
+            casts[domain] = "::{schema}." + domain
+    prepared = await prepare_unmarked(_MARK.sub(lambda mark: f"${mark[1]}{casts.get(mark[2], '')}", statement))
     return _PackingStatement(prepared, packed) if packed else prepared

@@ -171,12 +171,13 @@ class Session:
     async def prepared(self, statement: str) -> Any:
         """Prepares one of the library's own statements, once. An unnamed one is sent again with each execution."""
         if statement not in self._statements:
-            text = statement
-            if self._schema:
-                text = self._guard.join(part.replace("{schema}", self._schema) for part in statement.split("{guard}"))
-            name = "" if self.pooled else f"actorkit_{len(self._statements)}"
-            self._statements[statement] = await packing.prepare(self.raw, text, name=name, schema=self._schema)
+            self._statements[statement] = await packing.prepare(self.raw, statement, self._schema, self._prepare)
         return self._statements[statement]
+
+    async def _prepare(self, text: str) -> Any:
+        if self._schema:
+            text = self._guard.join(part.replace("{schema}", self._schema) for part in text.split("{guard}"))
+        return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{len(self._statements)}")
 
     async def begin(self) -> Any:
         """Starts a transaction with the session's settings, and returns it for ``commit``."""

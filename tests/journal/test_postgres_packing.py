@@ -1,0 +1,109 @@
+"""Rows that are packed by hand reach PostgreSQL exactly as those that asyncpg encodes."""
+
+import asyncio
+from contextlib import ExitStack
+from urllib.parse import quote
+
+import asyncpg
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.postgres import packing
+from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
+from actorkit.testing.contract.journal import take_shards
+from tests.journal.test_postgres_deployments import journal_at
+from tests.pgbouncer import running_pgbouncer
+from tests.replication.pair import sql
+
+pytestmark = pytest.mark.slow
+
+BIGINT = st.integers(-(2**63), 2**63 - 1)
+BYTES = st.binary(max_size=300)
+HEADS = st.lists(st.tuples(st.integers(0, 65_535), BIGINT, BIGINT, BIGINT), max_size=4)
+RECORD = st.tuples(BIGINT, BIGINT, st.none() | BIGINT, *[BIGINT] * 3, *[BYTES] * 3, *[st.none() | BYTES] * 2)
+
+
+def test_the_server_reads_the_rows_that_were_packed(postgres):
+    schema = postgres.new_schema()
+
+    async def prepare():
+        async with journal_at(postgres.url, schema):
+            connection = await asyncpg.connect(postgres.url)
+        echo = "SELECT $1{packed_heads}::{schema}.batch_head[], $2{packed_records}::{schema}.batch_record[]"
+        statement = await packing.prepare(
+            connection, echo, schema, lambda text: connection.prepare(text.replace("{schema}", schema))
+        )
+        assert not isinstance(statement, asyncpg.prepared_stmt.PreparedStatement), "nothing would be packed"
+        return connection, statement
+
+    with asyncio.Runner() as runner:
+        connection, statement = runner.run(prepare())
+
+        @settings(max_examples=100, deadline=None)
+        @given(HEADS, st.lists(RECORD, max_size=4))
+        @example([], [])
+        @example([], [(1, 1, None, 0, 0, 1, b"", b"", b"", b"", b""), (2, 1, 0, 0, 0, 1, b"", b"", b"", None, None)])
+        @example([], [(1, 1, 1, 1, 1, 1, b"e", b"\xff" * 1_000_000, b"", None, b"\x00" * 65_536)])
+        def round_trip(heads, records):
+            ((read_heads, read_records),) = runner.run(statement.fetch(heads, records))
+            assert list(map(tuple, read_heads)) == heads
+            assert list(map(tuple, read_records)) == records
+
+        try:
+            round_trip()
+        finally:
+            runner.run(connection.close())
+
+
+def appends(expected, *, time_us=1):
+    return [
+        Append(0, 1, "pool/a", 2 * expected, (NewEvent("é", 1, b"1"), NewEvent("e", 2, b"")), 1, b"m", "k", b"o"),
+        Append(1, 1, "pool/b", expected, (NewEvent("e", 1, b"2"),), time_us, b""),
+    ]
+
+
+async def stored(journal):
+    records = await journal.read_stream("pool/a", after=0, limit=9)
+    return [(each.sequence, each.type, each.version, each.payload, each.key, each.outcome) for each in records]
+
+
+def twice(rows):
+    return rows + [(sequence + 2, *rest) for sequence, *rest in rows]
+
+
+ROWS = [(1, "é", 1, b"1", None, None), (2, "e", 2, b"", "k", b"o")]
+
+
+@pytest.mark.parametrize("pooled", [False, True])
+async def test_batches_go_on_when_a_restore_takes_the_domains_away(postgres, pooled, monkeypatch):
+    schema, packed = postgres.new_schema(), []
+    monkeypatch.setitem(
+        packing._PACKERS, "packed_records", lambda *given: packed.append(1) or packing.pack_records(*given)
+    )
+    with ExitStack() as stack:
+        url = stack.enter_context(running_pgbouncer(postgres, "transaction")) if pooled else postgres.url
+        async with journal_at(url, schema) as journal:
+            await take_shards(journal, range(2))
+            assert await journal.append(appends(0)) == [Appended(2), Appended(1)]
+            assert packed == [1]
+            await sql(postgres, f"DROP DOMAIN {schema}.packed_heads, {schema}.packed_records")
+            try:
+                results = await journal.append(appends(1))
+            except JournalUnavailable:
+                results = await journal.append(appends(1))
+            assert results == [Appended(4), Appended(2)]
+            assert await stored(journal) == twice(ROWS)
+
+
+@pytest.mark.parametrize("suffix", ["", ' "$1{packed_heads}" {schema}'])
+async def test_a_number_beyond_64_bits_is_refused_alone(postgres, suffix):
+    schema = postgres.new_schema() + suffix
+    async with journal_at(f"{postgres.url}&schema={quote(schema)}", None) as journal:
+        await take_shards(journal, range(2))
+        first, second = await journal.append(appends(0, time_us=2**63))
+        assert first == Appended(2)
+        assert isinstance(second, Refused)
+        assert await journal.append([appends(1)[0], appends(0)[1]]) == [Appended(4), Appended(1)]
+        assert await stored(journal) == twice(ROWS)
