@@ -24,6 +24,7 @@ ifndef SEED
 SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 endif
 BENCH_ARGS ?=
+COMPARE_ARGS ?=
 SEEDS ?= 2000
 SIMULATE_ARGS ?=
 MINUTES ?= 10
@@ -35,7 +36,7 @@ LONG := test-seeds nemesis test-newest test-lowest coverage
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-slow test-long $(LONG) simulate check docs bench plots format lock clean
+.PHONY: help run test test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
@@ -51,6 +52,7 @@ help:
 	@echo 'make coverage     report line and branch coverage per package'
 	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
 	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
+	@echo 'make compare      measure actorkit beside its peers and rewrite docs/benchmarks.md (COMPARE_ARGS="pekko" selects some)'
 	@echo 'make plots        redraw the pictures of docs/tutorials/analytics.md from a replay of all bookings'
 	@echo 'make format       format the code and apply the fixes that ruff offers'
 	@echo 'make lock         write the newest versions of all dependencies into $(LOCK)'
@@ -119,6 +121,9 @@ docs: $(VENV)/.ready-to-develop
 
 bench: $(VENV)/.ready-to-develop
 	$(BIN)/python -m bench $(BENCH_ARGS)
+
+compare: $(VENV)/.ready-to-develop
+	$(BIN)/python -m bench.compare $(COMPARE_ARGS)
 
 plots: $(VENV)/.ready-to-develop
 	$(BIN)/python -m examples.capacity_service.plots

@@ -1,8 +1,8 @@
-<!-- Only names the libraries: bench/against_pekko.py asks for their class path, and java runs the source file. -->
+<!-- Only names the libraries: bench/compare/environments.py asks Maven for their class path. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>actorkit</groupId>
-  <artifactId>against-pekko</artifactId>
+  <artifactId>compare</artifactId>
   <version>0</version>
   <dependencies>
     <dependency>

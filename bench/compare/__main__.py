@@ -1,0 +1,115 @@
+"""Measures actorkit and its peers into bench/compare/results.json, and writes docs/benchmarks.md from that file.
+
+``peers.py`` lists the peers, ``programs/`` has their programs, ``measuring.py`` runs one, and ``page.py`` renders.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+from typing import Any
+
+from bench.compare import machine
+from bench.compare.environments import BUILD, ROOT, NotInstalled, conda_forge
+from bench.compare.measuring import measure
+from bench.compare.page import write_page
+from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
+from bench.compare.processes import TEMPORAL
+
+RESULTS = Path(__file__).with_name("results.json")
+REPORT = "report"
+REPORT_MAX_S = 1_800
+PARTS = [*BY_NAME, REPORT]
+GROUPS = {peer.group: [each.name for each in PEERS if each.group == peer.group] for peer in PEERS}
+
+
+def _install(part: str) -> None:
+    if part == REPORT:
+        interpreter("actorkit")
+        return
+    baseline_of(BY_NAME[part]).command()
+    BY_NAME[part].command()
+    if part == "temporal":
+        conda_forge(TEMPORAL)
+
+
+def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:
+    try:
+        python = interpreter("ray")
+    except NotInstalled:
+        python = interpreter("actorkit")  # The report then names Ray as missing.
+    output = directory / "report.json"
+    command = [python, "-m", "bench.report", "--output", output, *(["--quick"] if quick else [])]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=REPORT_MAX_S)
+    return {"figures": json.loads(output.read_text())}
+
+
+def _measure_part(part: str, data: Path, *, quick: bool) -> dict[str, Any]:
+    """The part's results, or the reason why there are none."""
+    try:
+        _install(part)
+        with tempfile.TemporaryDirectory(prefix="compare-", dir=data, ignore_cleanup_errors=True) as name:
+            directory = Path(name)
+            directory.chmod(0o755)  # Under root, PostgreSQL runs as another user.
+            described = machine.describe(directory)
+            if part == REPORT:
+                return {"machine": described, **_measure_report(directory, quick=quick)}
+            return {"machine": described, **measure(BY_NAME[part], directory, quick=quick)}
+    except NotInstalled as error:
+        problem = f"could not be installed: {error}"
+    except Exception as error:  # noqa: BLE001 - one peer's failure must not lose the others' results
+        traceback.print_exc()
+        problem = f"failed: {error}"
+    return {"problem": problem.replace(f"{ROOT}/", "")}
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m bench.compare", description=__doc__.partition("\n")[0])
+    names = [*PARTS, *GROUPS]
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"measure only these: {', '.join(names)}")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--render", action="store_true", help="measure nothing; write the page from the stored results")
+    mode.add_argument("--install", action="store_true", help="measure nothing; install the peers into build/compare")
+    parser.add_argument("--quick", action="store_true", help="a smoke run, written to build/compare/quick")
+    parser.add_argument("--data", type=Path, default=Path("/var/tmp"), help="the databases' directory (%(default)s)")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.parts if name not in names]:
+        parser.error(f"unknown part {unknown[0]!r}; choose from {', '.join(names)}")
+    if not arguments.render and (not arguments.data.is_dir() or machine.file_system(arguments.data) == "tmpfs"):
+        parser.error(f"{arguments.data} is not a directory on a disk; name one with --data")
+    arguments.parts = [part for name in arguments.parts or PARTS for part in GROUPS.get(name, [name])]
+    return arguments
+
+
+def main() -> int:
+    arguments = _arguments()
+    if arguments.install:
+        problems = []
+        for part in arguments.parts:
+            try:
+                _install(part)
+            except NotInstalled as error:
+                problems.append(f"{part} could not be installed: {error}")
+        sys.exit("\n".join(problems) or 0)
+    docs, file = (BUILD / "quick", BUILD / "quick" / RESULTS.name) if arguments.quick else (ROOT / "docs", RESULTS)
+    docs.mkdir(parents=True, exist_ok=True)
+    results = json.loads(file.read_text()) if file.exists() else {}
+    parts = [] if arguments.render else arguments.parts
+    for number, part in enumerate(parts, 1):
+        print(f"[{number}/{len(parts)}] {part}", flush=True)
+        begin_s = time.monotonic()
+        results[part] = _measure_part(part, arguments.data.resolve(), quick=arguments.quick)
+        file.write_text(json.dumps(results, indent=1, allow_nan=False) + "\n")
+        print(f"    {results[part].get('problem', 'measured')} ({time.monotonic() - begin_s:.0f} s)", flush=True)
+    print(f"wrote {write_page(results, docs).relative_to(ROOT)}")
+    return int(any(results[part].get("problem", "").startswith("failed") for part in parts))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,34 @@
+"""The figures that the page and the plots derive from a peer's results."""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import Any
+
+from bench.compare.peers import PEERS, Peer
+
+Result = dict[str, Any]
+LOADS = ("light", "half", "full")
+
+
+def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Result]]:
+    """The peers of these groups, or of all, that have results."""
+    peers = [peer for peer in PEERS if not groups or peer.group in groups]
+    return [(peer, results[peer.name]) for peer in peers if "peak" in results.get(peer.name, {})]
+
+
+def ratios(result: Result, shape: str) -> list[float]:
+    """actorkit's throughput divided by the peer's, for each interleaved round."""
+    rates = result["peak"][shape]
+    return [ours / theirs for ours, theirs in zip(rates["baseline"], rates["own"], strict=True)]
+
+
+def median_resumed_s(result: Result) -> float | None:
+    """``None`` if the service did not resume after one of the kills."""
+    times_s = [outage["resumed_s"] for outage in result["outages"]]
+    return None if None in times_s else median(times_s)
+
+
+def number(value: float) -> str:
+    """Three significant digits below 100, and whole numbers above."""
+    return f"{value:,.0f}" if value >= 99.95 else f"{value:#.3g}" if value >= 1 else f"{value:.2f}"

@@ -1,0 +1,179 @@
+"""The peers: how each is installed and started, how its setup differs, and what it does better than actorkit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from os import pathsep
+from pathlib import Path
+
+from bench.compare.environments import actorkit_requirements, pekko_class_path, python_with
+
+UVLOOP = "uvloop==0.24.0"
+REQUIREMENTS = {
+    "actorkit": actorkit_requirements(),
+    "fastapi": ["fastapi", "uvicorn[standard]", *actorkit_requirements()],
+    "eventsourcing": ["eventsourcing[postgres]==9.5.6", "psycopg[binary]", UVLOOP],
+    "casty": ["casty==0.30.2", UVLOOP],
+    "ray": ["ray==2.61.0", *actorkit_requirements()],
+    "dbos": ["dbos==3.9.0", UVLOOP],
+    "temporal": ["temporalio==1.38.0", UVLOOP],
+}
+"""By environment. ``requirements.lock`` pins what has no version here."""
+JVM_OPTIONS = ("-XX:+UseParallelGC", "-Xms2g")
+
+
+def interpreter(environment: str) -> Path:
+    return python_with(environment, REQUIREMENTS[environment])
+
+
+def _python(environment: str, module: str) -> Callable[[], list[str | Path]]:
+    return lambda: [interpreter(environment), "-m", f"bench.compare.programs.{module}"]
+
+
+def _java() -> list[str | Path]:
+    options = f"-Doptions={' '.join(JVM_OPTIONS)}"
+    return ["java", *JVM_OPTIONS, options, "-cp", pathsep.join(pekko_class_path()), "Harness"]
+
+
+@dataclass(frozen=True)
+class Peer:
+    name: str
+    """For the command line and the results file."""
+    title: str
+    group: str
+    """``commands``, ``http`` or ``workflows``. The first peer of a group is actorkit, the baseline of the others."""
+    command: Callable[[], list[str | Path]]
+    """Installs the peer if necessary, and returns the command that starts its program."""
+    source: str
+    setup: str
+    better: str = ""
+
+
+PEERS = (
+    Peer(
+        "actorkit",
+        "actorkit",
+        "commands",
+        _python("actorkit", "actorkit_commands"),
+        "actorkit_commands.py",
+        "One node with the default settings, which include snapshots and fenced writes. A restarted node waits until "
+        "the lease of the killed one has expired.",
+    ),
+    Peer(
+        "pekko",
+        "Pekko",
+        "commands",
+        _java,
+        "pekko/Stocks.java",
+        "Typed event-sourced actors on the JDBC journal, with its narrower legacy table and a binary serializer. It "
+        "runs without Cluster Sharding and takes no snapshots. That saves work per command, but leaves out routing and "
+        "protection against a second node. An entity waits for each commit before it takes its next command.",
+        "Uses all cores in one process. Has many journal plugins, streams, and Akka's long history in production.",
+    ),
+    Peer(
+        "row-locks",
+        "Row locks",
+        "commands",
+        _python("actorkit", "row_locks"),
+        "row_locks.py",
+        "asyncpg. A transaction locks the row with `SELECT ... FOR UPDATE`, and Python decides. One more statement "
+        "updates the row and inserts the reservation.",
+        "Needs no framework. Offers transactions across rows, and SQL queries on the current state. Processes hold no "
+        "state, so a restart recovers nothing.",
+    ),
+    Peer(
+        "one-statement",
+        "One SQL statement",
+        "commands",
+        _python("actorkit", "one_statement"),
+        "one_statement.py",
+        "The same tables, but a conditional `UPDATE` decides and inserts the reservation in one round trip.",
+        "The simplest choice where the decision can be written in SQL.",
+    ),
+    Peer(
+        "eventsourcing",
+        "eventsourcing",
+        "commands",
+        _python("eventsourcing", "eventsourcing_commands"),
+        "eventsourcing_commands.py",
+        "An application with cached aggregates and no snapshots, called from threads. The library locks its table for "
+        "each commit, to keep one global order of events.",
+        "Works in synchronous code, with no cluster or event loop. Saves several aggregates in one transaction, and "
+        "supports more databases.",
+    ),
+    Peer(
+        "casty",
+        "casty",
+        "commands",
+        _python("casty", "casty_commands"),
+        "casty_commands.py",
+        "One node without a cluster, with durable actors on its SQL store. It overwrites the actor's state, and stores "
+        "neither an event nor the reservation.",
+        "Can replicate state in memory, with no database. Handlers can await. Has distributed collections, and "
+        "supports MySQL.",
+    ),
+    Peer(
+        "ray",
+        "Ray",
+        "commands",
+        _python("ray", "ray_commands"),
+        "ray_commands.py",
+        "Ray has no persistence of its own, so the program inserts each event with asyncpg. A Ray actor is a process, "
+        "so one asynchronous actor holds all entities, and every call crosses processes. Packing many commands into "
+        "one call would be faster. The kill hits the actor's process only. Ray restarts it and resends the open calls, "
+        "which can then take effect twice.",
+        "Distributes heavy computation, GPUs and large objects over many machines. Restarts its own workers.",
+    ),
+    Peer(
+        "fastapi-actorkit",
+        "FastAPI with actorkit",
+        "http",
+        _python("fastapi", "fastapi_actorkit"),
+        "fastapi_actorkit.py",
+        "The actorkit program behind a FastAPI route.",
+    ),
+    Peer(
+        "fastapi-row-locks",
+        "FastAPI with row locks",
+        "http",
+        _python("fastapi", "fastapi_row_locks"),
+        "fastapi_row_locks.py",
+        "The row-lock program behind the same route.",
+        "Workers are independent, so adding or losing one moves no entities.",
+    ),
+    Peer(
+        "actorkit-workflows",
+        "actorkit workflows",
+        "workflows",
+        _python("actorkit", "actorkit_workflows"),
+        "actorkit_workflows.py",
+        "One node with the default settings. The steps are `@step` functions.",
+    ),
+    Peer(
+        "dbos",
+        "DBOS",
+        "workflows",
+        _python("dbos", "dbos_workflows"),
+        "dbos_workflows.py",
+        "Asynchronous workflows and steps, called directly instead of through a queue.",
+        "A step can share a transaction with your own tables. Supports several languages, and has a managed service.",
+    ),
+    Peer(
+        "temporal",
+        "Temporal (dev server)",
+        "workflows",
+        _python("temporal", "temporal_workflows"),
+        "temporal_workflows.py",
+        "This is the **development server** on a SQLite file, not a production cluster, and it shares the cores with "
+        "the worker. The steps are ordinary activities, because local activities do not store each result before the "
+        "next starts. The kill hits the process with the client and the worker; the server keeps running.",
+        "Scales its server and worker fleets separately. Has many languages, namespaces, a managed service and years "
+        "of production use.",
+    ),
+)
+BY_NAME = {peer.name: peer for peer in PEERS}
+
+
+def baseline_of(peer: Peer) -> Peer:
+    return next(each for each in PEERS if each.group == peer.group)

@@ -1,0 +1,172 @@
+"""The processes of a measurement: PostgreSQL, Temporal's server and the peers' programs, all on loopback."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import socket
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from bench.compare.environments import ROOT, conda_forge
+from tests.postgres import PostgresServer
+
+ANSWER_MAX_S = 120.0
+POSTGRES_SETTINGS = ("server_version", "fsync", "synchronous_commit", "wal_sync_method", "shared_buffers")
+TEMPORAL = "temporalio-cli ==1.7.0"
+TEMPORAL_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL")
+TEMPORAL_CONFIG = (
+    "frontend.enableServerVersionCheck=false",
+    "system.enableEagerWorkflowStart=true",
+    "system.enableActivityEagerExecution=true",
+    # By default the only history shard looks for new tasks 20 times a second, which adds up to 50 ms to each step.
+    "history.transferProcessorMaxPollRPS=1000",
+)
+
+
+class PeerFailed(Exception):
+    """A program crashed, hung or gave a wrong answer."""
+
+
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    """Sends SIGKILL to the process and to its descendants."""
+    family = []
+    if process.poll() is None:
+        with suppress(psutil.NoSuchProcess):
+            family = psutil.Process(process.pid).children(recursive=True)
+    process.kill()
+    for member in family:
+        with suppress(psutil.NoSuchProcess):
+            member.kill()
+    process.wait()
+
+
+class Postgres:
+    """A new PostgreSQL server, which syncs every commit. Each program gets a database of its own."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir()
+        self._port = free_port()
+        os.environ["PGPORT"] = str(self._port)  # For the server, pg_isready and psql.
+        self._server = PostgresServer(directory)
+        self._server.options["listen_addresses"] = "127.0.0.1"
+
+    def __enter__(self) -> Postgres:
+        self._server.start()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._server.stop()
+
+    def new_database(self) -> str:
+        name = self._server.new_schema()
+        self._server.make_database(name)
+        return f"postgresql://postgres@127.0.0.1:{self._port}/{name}"
+
+    def settings(self) -> dict[str, str]:
+        psql = [self._server.programs / "psql", "-XAt", self._server.url]
+        values = subprocess.check_output([*psql, *(f"-cSHOW {name}" for name in POSTGRES_SETTINGS)], text=True)
+        return dict(zip(POSTGRES_SETTINGS, values.splitlines(), strict=True))
+
+
+@contextmanager
+def temporal_server(directory: Path) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Temporal's development server on a database file: its address, and its version and settings."""
+    temporal, port = conda_forge(TEMPORAL) / "temporal", free_port()
+    address = f"127.0.0.1:{port}"
+    command = [temporal, "server", "start-dev", "--headless", "--ip=127.0.0.1", f"--port={port}", "--log-level=error"]
+    command += [f"--db-filename={directory / 'temporal.db'}"]
+    command += [f"--sqlite-pragma={pragma}" for pragma in TEMPORAL_PRAGMAS]
+    command += [f"--dynamic-config-value={value}" for value in TEMPORAL_CONFIG]
+    environment = {"HOME": str(directory), "TEMPORAL_VERSION_CHECK_DISABLED": "1"}
+    with (directory / "temporal.log").open("wb") as log:
+        server = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+    try:
+        until_s = time.monotonic() + ANSWER_MAX_S
+        ready = [temporal, "operator", "namespace", "describe", "--namespace=default", f"--address={address}"]
+        while subprocess.run(ready, env=environment, capture_output=True, timeout=ANSWER_MAX_S).returncode:
+            if server.poll() is not None or time.monotonic() > until_s:
+                raise PeerFailed(f"the server did not start: {(directory / 'temporal.log').read_text()[-300:]}")
+            time.sleep(0.2)
+        about = subprocess.check_output([temporal, "--version"], env=environment, text=True)
+        versions = {"temporalio-cli": TEMPORAL.partition("==")[2], "server": re.search(r"Server ([\w.]+)", about)[1]}
+        settings = dict(each.split("=") for each in (*TEMPORAL_PRAGMAS, *TEMPORAL_CONFIG))
+        yield address, {"versions": versions, "settings": settings}
+    finally:
+        _kill(server)
+
+
+class RunningProgram:
+    """A peer's program and its control channel, which ``programs/harness.py`` describes."""
+
+    def __init__(self, command: Sequence[str | Path], database: str, directory: Path) -> None:
+        self.port = free_port()
+        self._command = [*command, str(self.port), database]
+        self._directory = directory
+        self._log = directory / f"{self.port}.log"
+        self._description: dict[str, Any] | None = None
+
+    def __enter__(self) -> RunningProgram:
+        self._start()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._stop()
+
+    def _start(self) -> None:
+        # The programs get no variables of this shell, which could point a peer at a real server or change its settings.
+        environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(self._directory)}
+        pipe = subprocess.PIPE
+        with self._log.open("ab") as log:
+            self._process = subprocess.Popen(
+                self._command, cwd=self._directory, env=environment, stdin=pipe, stdout=pipe, stderr=log
+            )
+        self._description = None
+
+    def _stop(self) -> None:
+        _kill(self._process)
+        with suppress(BrokenPipeError):
+            self._process.stdin.close()
+        self._process.stdout.close()
+
+    def restart(self) -> None:
+        """Kills the program with SIGKILL and starts it again at once, as a supervisor would."""
+        self._stop()
+        self._start()
+
+    def description(self) -> dict[str, Any]:
+        """Waits until the program serves, and returns its versions and settings."""
+        if self._description is None:
+            self._description = self._answer()
+        return self._description
+
+    def ask(self, *words: object) -> Any:
+        self.description()
+        with suppress(BrokenPipeError):
+            self._process.stdin.write(" ".join(map(str, words)).encode() + b"\n")
+            self._process.stdin.flush()
+        return self._answer()
+
+    def _answer(self) -> Any:
+        answers = self._process.stdout
+        ready = select.select([answers], [], [], ANSWER_MAX_S)[0]
+        if ready and (line := answers.readline()):
+            return json.loads(line)
+        log = self._log.read_text(errors="replace").strip()
+        print(log[-3000:], flush=True)
+        what = "exited" if ready else f"did not answer within {ANSWER_MAX_S:.0f} s"
+        raise PeerFailed(f"the program {what}: {log.rpartition(chr(10))[2]}")

@@ -1,0 +1,54 @@
+"""Row locks with asyncpg: lock the stock's row, decide in Python, change the row and insert the reservation."""
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import asyncpg
+
+from bench.compare.programs.harness import ENTITIES, STOCK, Program, SoldOut, serve
+
+CONNECTIONS = 10
+TABLES = f"""
+CREATE TABLE IF NOT EXISTS stock(id int PRIMARY KEY, free bigint NOT NULL);
+CREATE TABLE IF NOT EXISTS reservation(id uuid PRIMARY KEY, stock int NOT NULL, units bigint NOT NULL);
+INSERT INTO stock SELECT generate_series(0, {ENTITIES - 1}), {STOCK} ON CONFLICT DO NOTHING;
+"""
+TAKE = """
+WITH taken AS (UPDATE stock SET free = free - $2 WHERE id = $1 AND free >= $2 RETURNING id)
+INSERT INTO reservation SELECT $3, id, $2 FROM taken RETURNING id
+"""
+
+
+async def lock_and_take(connection: asyncpg.Connection, key: int, units: int) -> str:
+    async with connection.transaction():
+        if units > await connection.fetchval("SELECT free FROM stock WHERE id = $1 FOR UPDATE", key):
+            raise SoldOut
+        return str(await connection.fetchval(TAKE, key, units, uuid.uuid4()))
+
+
+async def no_reset(connection: asyncpg.Connection) -> None:
+    """Saves the pool a round trip per command: the program changes no session state."""
+
+
+@asynccontextmanager
+async def start(
+    database: str, reserve: Callable[[asyncpg.Connection, int, int], Awaitable[str]] = lock_and_take
+) -> AsyncIterator[Program]:
+    async with asyncpg.create_pool(database, min_size=CONNECTIONS, max_size=CONNECTIONS, reset=no_reset) as pool:
+        await pool.execute(TABLES)
+        in_order = asyncio.Semaphore(CONNECTIONS)  # The pool alone lets newcomers overtake the callers that wait.
+
+        async def call(key: int, units: int) -> str:
+            async with in_order, pool.acquire() as connection:
+                return await reserve(connection, key, units)
+
+        async def stored() -> dict[int, int]:
+            return dict(await pool.fetch("SELECT stock, count(*) FROM reservation GROUP BY stock"))
+
+        yield Program(call, stored, packages=["asyncpg"], settings={"connections": CONNECTIONS})
+
+
+if __name__ == "__main__":
+    serve(start)
