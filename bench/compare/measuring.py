@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import time
@@ -104,7 +105,10 @@ class _Subject:
             nonlocal killed_s, resumed_s
             if killed_s is None and now_s >= 0.25:
                 killed_s = now_s
-                self._program.restart() if victim is None else os.kill(victim, signal.SIGKILL)
+                if victim is None:
+                    self._program.restart()
+                else:
+                    os.kill(victim, signal.SIGKILL)
             elif killed_s is not None and resumed_s is None and schedule.last_success / schedule.rate > killed_s:
                 resumed_s = schedule.resumed_after_s(killed_s)
                 schedule.end_at(now_s + 0.25)
@@ -114,7 +118,7 @@ class _Subject:
         summary = schedule.summary()
         return {
             "resumed_s": resumed_s and round(resumed_s, 3),
-            "longest_wait_s": round(max(filter(plan.outage_max_s.__gt__, schedule.latencies_s), default=0), 3),
+            "longest_wait_s": round(max(filter(math.isfinite, schedule.latencies_s), default=0), 3),
             "failed": summary["errors"] + summary["timeouts"] + summary["dropped"],
         }
 

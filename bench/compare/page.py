@@ -172,10 +172,10 @@ def _recovery(rows: plots.Rows, images: Path) -> Iterator[str]:
         yield peer.title
         yield "did not resume" if median_resumed_s(result) is None else _spread([each["resumed_s"] for each in outages])
         yield number(max(each["longest_wait_s"] for each in outages))
-        yield f"{sum(each['failed'] for each in outages):,} in {len(outages)}"
+        yield f"{sum(each['failed'] for each in outages):,} in {len(outages)} kills"
         yield f"{result['verified']:,}"
 
-    head = ["", "resumes after, s", "longest wait, s", "failed requests in kills", "acknowledged and found stored"]
+    head = ["", "resumes after, s", "longest wait, s", "failed requests", "acknowledged and found stored"]
     yield _table(head, (list(cells(*row)) for row in rows))
 
 
