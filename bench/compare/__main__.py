@@ -20,7 +20,7 @@ from bench.compare.environments import BUILD, ROOT, NotInstalled, conda_forge
 from bench.compare.measuring import measure
 from bench.compare.page import write_page
 from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
-from bench.compare.processes import TEMPORAL
+from bench.compare.processes import TEMPORAL, PeerFailed, kill_with_descendants
 
 RESULTS = Path(__file__).with_name("results.json")
 REPORT = "report"
@@ -46,7 +46,12 @@ def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:
         python = interpreter("actorkit")  # The report then names Ray as missing.
     output = directory / "report.json"
     command = [python, "-m", "bench.report", "--output", output, *(["--quick"] if quick else [])]
-    subprocess.run(command, cwd=ROOT, check=True, timeout=REPORT_MAX_S)
+    process = subprocess.Popen(command, cwd=ROOT)
+    try:
+        if status := process.wait(REPORT_MAX_S):
+            raise PeerFailed(f"the program exited with status {status}")
+    finally:
+        kill_with_descendants(process)  # After Ctrl-C or a timeout, Ray's processes would stay.
     return {"figures": json.loads(output.read_text())}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import os
 import signal
@@ -89,7 +90,11 @@ class _Subject:
         plan = self._plan
         schedule = OpenLoop(rate, plan.load_s, timeout_s=plan.timeout_s, backlog_max=plan.backlog_max)
         begin_s, begin_cpu_s = time.perf_counter(), time.process_time()
-        self._driver.play(schedule)
+        gc.disable()  # A collection in the driver would count as the peer's latency.
+        try:
+            self._driver.play(schedule)
+        finally:
+            gc.enable()
         share = (time.process_time() - begin_cpu_s) / (time.perf_counter() - begin_s)
         return {**schedule.summary(), "driver_cpu": round(share, 3)}
 

@@ -26,8 +26,8 @@ write is synced to disk. actorkit's authors wrote all the programs, and ran them
 METHOD = """\
 ## Method
 
-- **Databases.** Each peer starts on a new PostgreSQL server, reached over loopback TCP. The driver, the program and the
-  database share the machine's cores. A slower disk favours the systems that combine many writes in one commit.
+- **Databases.** Each peer except Temporal starts on a new PostgreSQL server, reached over loopback TCP. The driver, the
+  program and the database share the machine's cores. A slower disk favours systems that combine writes in one commit.
 - **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
   settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
 - **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds

@@ -42,8 +42,7 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _kill(process: subprocess.Popen[bytes]) -> None:
-    """Sends SIGKILL to the process and to its descendants."""
+def kill_with_descendants(process: subprocess.Popen[bytes]) -> None:
     family = []
     if process.poll() is None:
         with suppress(psutil.NoSuchProcess):
@@ -107,7 +106,7 @@ def temporal_server(directory: Path) -> Iterator[tuple[str, dict[str, Any]]]:
         settings = dict(each.split("=") for each in (*TEMPORAL_PRAGMAS, *TEMPORAL_CONFIG))
         yield address, {"versions": versions, "settings": settings}
     finally:
-        _kill(server)
+        kill_with_descendants(server)
 
 
 class RunningProgram:
@@ -138,7 +137,7 @@ class RunningProgram:
         self._description = None
 
     def _stop(self) -> None:
-        _kill(self._process)
+        kill_with_descendants(self._process)
         with suppress(BrokenPipeError):
             self._process.stdin.close()
         self._process.stdout.close()
