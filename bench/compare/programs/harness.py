@@ -138,8 +138,7 @@ def run_tuned(main: Coroutine[Any, Any, None]) -> None:
     """Gives a peer the event loop and the garbage collector settings that ``actorkit.run`` gives actorkit."""
     import uvloop
 
-    gc.freeze()
-    gc.set_threshold(20_000, 50, 100)
+    gc.set_threshold(20_000, 50, 10)
     uvloop.run(main)
 
 
