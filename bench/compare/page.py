@@ -40,6 +40,8 @@ METHOD = """\
   that a web server does not hide their differences.
 - **Full load** is the rate that the same driver reached in a closed loop just before. A system has no reserve at this
   rate, so its queue can grow for the whole run. Expect these latencies to vary widely between runs.
+- **Tail latency** comes from runs of a few seconds. A single stall of a tenth of a second, in the program, the
+  database or the machine, decides the 99th percentile of such a run.
 - **Durability check.** At the end, each program is killed at full load. A new process then counts the stored commands
   of each entity, or lists the finished workflows. A peer fails if anything acknowledged is missing. The database is
   never killed, so this check does not test its syncing."""
