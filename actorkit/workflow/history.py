@@ -607,9 +607,9 @@ def _earlier_beginnings(name: str, bound: tuple[Beginning, ...]) -> Iterator[tup
 
 
 HANDLERS: Final = entity_type_of(RunHistory).handlers
+"""The commands and queries of every run, by name."""
 HANDLERS["start"].signature.earlier_arguments = _earlier_beginnings
 HANDLERS["replace"].signature.earlier_arguments = _earlier_beginnings
-"""The commands and queries of every run, by name."""
 
 
 def _has_cancel(signals: list[PendingSignal]) -> bool:
