@@ -14,7 +14,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.deadlines import Deadlines
-from actorkit._util.loops import elsewhere
+from actorkit._util.loops import elsewhere, running_loop
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
@@ -148,11 +148,7 @@ class Region:
         cancel the call.
         """
         loop = self._loop
-        try:
-            is_elsewhere = asyncio.get_running_loop() is not loop
-        except RuntimeError:
-            is_elsewhere = True
-        if is_elsewhere:
+        if running_loop() is not loop:
             call.close()
             raise elsewhere(f"{call!r}")
         if here.decision is not None:

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import select
-import socket
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
@@ -17,6 +16,7 @@ from typing import Any
 import psutil
 
 from bench.compare.environments import ROOT, conda_forge
+from bench.processes import free_port
 from tests.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
@@ -34,12 +34,6 @@ TEMPORAL_CONFIG = (
 
 class PeerFailed(Exception):
     """A program crashed, hung or gave a wrong answer."""
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def kill_with_descendants(process: subprocess.Popen[bytes]) -> None:
