@@ -79,7 +79,7 @@ class Routing:
         # A node that was started again must not take answers to its predecessor for its own.
         self._number = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
         self.effects: list[Dispatch | Shed] = []
-        """What ``poll`` will return."""
+        """The calls to send, deliver or fail next. ``poll`` takes them out."""
         self.waiting = 0
         """The number of calls that wait."""
         self.out = 0

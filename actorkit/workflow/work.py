@@ -103,7 +103,7 @@ class Step(Generic[T]):
         self.number = number
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
-        """See ``Signature.earlier_digests``. A call of an entity needs none."""
+        """Gives the digests that the arguments had under earlier defaults. A command's signature does that itself."""
         self.work = work
         self.reply = reply
         """The encoding of its reply."""

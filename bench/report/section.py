@@ -156,8 +156,8 @@ def _method(results: dict[str, Any]) -> str:
   deduplication or protection against a second writer. Ray's actors use this same storage code.
 - **Verification.** Every reply, and every final state as recovered from disk, must equal the result of running the
   rules in memory. Otherwise the benchmark fails.
-- **Timing.** Starting Ray, its actors and the actorkit node is not timed. All use the garbage collector settings of
-  `actorkit.run`. Each time is {runs}.
+- **Timing.** Starting Ray, its actors and the actorkit node is not timed. All use the garbage collector thresholds of
+  `actorkit.run`, and exclude the objects that exist before a run with `gc.freeze()`. Each time is {runs}.
 - **Machine.** {results["processors"]} processors; {versions}. Ray can spread its actors over processors, while one
   actorkit node runs its entities on one. The rules need little computation, so the figures show the cost of calls and
   storage, not the gain from parallel work.

@@ -7,7 +7,7 @@ checks that the server is still the one that was identified, and no statement ha
 A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies
 the settings and makes the checks before anything else runs, so that the statement takes one round trip behind a pooler
 too; such a statement must qualify its own names. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
-A parameter may have a mark of ``packing``.
+A parameter written as ``$4{packed_records}`` is sent in binary form; see the module ``packing``.
 """
 
 from __future__ import annotations
