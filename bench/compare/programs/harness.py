@@ -31,6 +31,8 @@ from bench.compare.schedule import DONE, ENTITIES, FAILED, REJECTED
 STOCK = 10**12
 """The units that each entity starts with."""
 KEYS = range(ENTITIES)
+GC_THRESHOLDS = 20_000, 50, 10
+"""Those of ``actorkit.tune_gc``. The peers' environments cannot import actorkit."""
 
 
 class SoldOut(Exception):
@@ -138,7 +140,7 @@ def run_tuned(main: Coroutine[Any, Any, None]) -> None:
     """Gives a peer the event loop and the garbage collector settings that ``actorkit.run`` gives actorkit."""
     import uvloop
 
-    gc.set_threshold(20_000, 50, 10)
+    gc.set_threshold(*GC_THRESHOLDS)
     uvloop.run(main)
 
 
