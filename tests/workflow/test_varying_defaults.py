@@ -213,7 +213,7 @@ async def test_a_run_replays_after_midnight(actor_system, how, day):
     await system.get(dated_parent, "p").start(DatedOrder("tea", day), how)
     if how == "wait":
         await system.get(dated_parent, "p").signal(Approval(), about=DatedOrder("tea", day))
-    await asyncio.sleep(60)
+    await asyncio.sleep(60)  # Virtual time: the run gets as far as it can, and the test does not wait.
     midnight()
     system = await restarted(actor_system, system, *types)
     run = system.get(dated_parent, "p")
