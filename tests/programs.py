@@ -11,7 +11,7 @@ from rattler import Channel, Subdir, VirtualPackage, install, solve
 
 __all__ = ["directory_of"]
 
-_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
+_VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
 _ON_DEMAND = {"etcd", "python", "seaweedfs"}
 """Only `long` tests need these, and install them when they do."""
@@ -46,6 +46,6 @@ if __name__ == "__main__":
     try:
         asyncio.run(_main(sys.argv[1:]))
     except Exception as error:  # noqa: BLE001 - whatever it is, there may be programs on the PATH
-        print(f"conda-forge: {error}. Tests use the PostgreSQL on the PATH, and pyright the Node.js there.", flush=True)
+        print(f"conda-forge: {error}. PostgreSQL, Redis and Node.js are taken from the PATH instead.", flush=True)
     # Without Python's own end, which the library's threads can run into and abort.
     os._exit(0)

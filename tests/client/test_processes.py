@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -15,6 +16,8 @@ import pytest
 from tests.client.test_client import until
 from tests.compatibility.history import unpack_release
 from tests.docs.pages import PROJECT, save_files
+from tests.processes.ports import free_port
+from tests.programs import directory_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.name != "posix", reason="platform: needs fork")]
 
@@ -37,9 +40,8 @@ import os
 from celery import Celery
 import tasks
 
-app = Celery(broker="filesystem://", backend=f"file://{{os.getcwd()}}/results")
-app.conf.broker_transport_options = dict(data_folder_in="queue", data_folder_out="queue", polling_interval=0.05)
-app.conf.update(worker_max_tasks_per_child=5, worker_prefetch_multiplier=0)
+app = Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
+app.conf.update(worker_max_tasks_per_child=5)
 """
 
 
@@ -99,21 +101,35 @@ def test_django_under_gunicorn_with_preload_counts_exactly(site):
     assert site.left() == 940
 
 
+@pytest.fixture
+def redis_url(tmp_path):
+    """A real broker. With `filesystem://`, Celery can read half a message or deadlock at shutdown, by itself."""
+    program = shutil.which("redis-server", path=directory_of("redis-server") / "bin") or "redis-server"
+    port = free_port()
+    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as server:
+        try:
+            assert any(b"Ready to accept connections" in line for line in server.stdout)
+            yield f"redis://127.0.0.1:{port}"
+        finally:
+            server.kill()
+
+
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)
-def test_celery_prefork_counts_exactly_although_tasks_arrive_twice(site):
+def test_celery_prefork_counts_exactly_although_tasks_arrive_twice(site, redis_url):
     (site.directory / "worker.py").write_text(CELERY)
-    for name in ("queue", "results"):
-        (site.directory / name).mkdir()
+    site.environment["REDIS_URL"] = redis_url
     quiet = ["--without-mingle", "--without-gossip", "--without-heartbeat"]
-    with site.running("-m", "celery", "-A", "worker", "worker", "--pool=prefork", "--concurrency=2", *quiet):
+    with site.running("-m", "celery", "-A", "worker", "worker", "--pool=prefork", "--concurrency=2", *quiet) as worker:
         replies = site.output("""
 import tasks, worker
 for _ in range(2):
     results = [tasks.take.apply_async(["tea"], task_id=f"t{number}") for number in range(8)]
     for result in results:
-        print(result.get(60, interval=0.05))
+        print(result.get(60))
         result.forget()
 """)
+    assert worker.returncode == 0
     assert replies[:8] == replies[8:]
     assert sorted(map(int, replies[:8])) == list(range(992, 1000))
     assert site.left() == 992
