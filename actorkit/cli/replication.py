@@ -17,7 +17,7 @@ from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.standby import StandbyStore
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import plain
-from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.records import Metadata, decode_metadata
 
 __all__ = ["check_standby", "diff", "lag", "require"]
 
@@ -137,7 +137,8 @@ def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable
 
 def _exported(record: Recorded) -> dict[str, Any]:
     """Uses the field names of ``actorkit history --json``. Bytes appear as base64."""
-    metadata = decode_metadata(record.metadata)
+    # Release 7f5fd7a stores a forwarded reminder without metadata.
+    metadata = decode_metadata(record.metadata) if record.metadata else Metadata("", "")
     return {
         "entity": record.stream,
         "version": record.sequence or None,

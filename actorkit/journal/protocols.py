@@ -210,7 +210,11 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The stream's sequence before this append; 0 for a stream without events. ``ANY``: it is not checked."""
     events: tuple[NewEvent, ...]
     time_us: int
-    """The records' time: microseconds since 1970 UTC, never less than that of the stream's previous event."""
+    """The records' time, in microseconds since 1970 UTC.
+
+    An event or an outcome is never older than the stream's previous event. An append of messages alone has the node's
+    wall time, because the messages are due then.
+    """
     metadata: bytes
     """The origin of the append: who caused it. Opaque to the store, kept with each event."""
     key: str | None = None

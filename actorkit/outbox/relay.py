@@ -23,14 +23,20 @@ from actorkit._util.backoff import backoff_s
 from actorkit._util.clock import Clock
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
-from actorkit.ids import PersistenceId
+from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Journal, Lane, Reminder, Sending, Settlement
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import DELIVERY, delivered
-from actorkit.persistence.records import StoredCall, decode_stored_call, encode_rejection, encode_stored_call
+from actorkit.persistence.records import (
+    StoredCall,
+    decode_stored_call,
+    encode_rejection,
+    encode_stored_call,
+    metadata_of,
+)
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -359,7 +365,10 @@ class Relay:
     def _append(self, due: Due, stream: str = "", **what: Any) -> None:
         """Changes what the journal has of this, under the fence of its shard."""
         shard = self._region.shards[due.shard]
-        append = Append(due.shard, shard.epoch, stream or due.stream, ANY, (), self._clock.wall_us(), b"", **what)
+        now_us = self._clock.wall_us()
+        # A message creates a record, and every record needs a stamp: a shard's next owner reads only the last one.
+        metadata = metadata_of("", "", NO_TRACE, self._region.stamps.next(now_us)) if "sends" in what else b""
+        append = Append(due.shard, shard.epoch, stream or due.stream, ANY, (), now_us, metadata, **what)
         try:
             self._writer.submit(append, partial(self._changed, due, append))
         except (JournalError, Overloaded) as error:

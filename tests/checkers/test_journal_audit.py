@@ -161,6 +161,7 @@ WRONG: list[tuple[Callable[[Contents], Contents], str]] = [
     (changed(1, sequence=1), "duplicated or out of order"),
     (changed(2, sequence=4), "after event 2, so the events between them are lost"),
     (changed(1, time_us=0), "1 µs older"),
+    (changed(3, time_us=2), "the outcome at position 4 is 1 µs older"),
     (changed(3, outcome=None), "no event, no outcome"),
     (changed(3, type="Added"), "no event, no outcome"),
     (changed(2, metadata=metadata("c1")), "command c1 has a second effect"),
@@ -188,6 +189,10 @@ def test_positions_may_have_holes_where_the_engine_says_so() -> None:
     records = [msgspec.structs.replace(each, position=each.position * 7) for each in RIGHT]
     assert audit_journal(contents(*records, capabilities=holes)) == []
     assert audit_journal(contents(*records)) != []
+
+
+def test_messages_alone_may_be_older_than_the_event_before_them() -> None:
+    assert audit_journal(contents(*RIGHT, record(5, 0, outcome=None, time_us=0))) == []
 
 
 def test_a_key_may_act_again_after_its_window() -> None:

@@ -2,11 +2,13 @@
 
 import asyncio
 import random
+from datetime import timedelta
 
 import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, workflow
+from actorkit.persistence.records import stamp_of
 from actorkit.projection import Projection, Projections, ProjectionSettings, ProjectionStopped, causal, on
 from actorkit.projection.reading import Cursor
 from actorkit.sharding import incoming, leases, router
@@ -29,6 +31,10 @@ class Stone(PersistentActor[Nothing, Hopped], name="ordered.stone"):
         self.emit(Hopped(chain, step))
         if more:
             self.send(self.get(Stone, f"{chain}-{step + 1}").hop(chain, step + 1, more - 1))
+
+    @command
+    def plan_hop(self, chain: int, step: int, after_s: int) -> None:
+        self.remind("hop", self.get(Stone, f"{chain}-{step}").hop(chain, step), after=timedelta(seconds=after_s))
 
 
 @workflow
@@ -142,6 +148,19 @@ async def test_a_new_owner_continues_above_the_last_stamp(actor_system, monkeypa
     await call_in_turn(system, 0, range(8, 16))
     records = await causal.CausalReader(system.store, dict.fromkeys(range(8), Cursor(0)), 100).next()
     assert ([each.stream for each in records] == [f"ordered.stone/0-{n}" for n in range(16)]) == reads_stamp
+
+
+async def test_stamps_grow_across_a_reminder_for_another_entity_after_the_clock_was_set_back(actor_system):
+    system = await actor_system(Stone, shards=1)
+    await system.get(Stone, "0-0").plan_hop(0, 9, 10)
+    actor_system.clock.jump(600)
+    await system.get(Stone, "0-0").hop(0, 0)
+    actor_system.clock.jump(-600)
+    await asyncio.sleep(60)
+    records = await causal.CausalReader(system.store, {0: Cursor(0)}, 100).next()
+    assert [each.sequence for each in records] == [1, 2, 0, 1]
+    stamps = [stamp_of(each.metadata) for each in records]
+    assert stamps == sorted(set(stamps))
 
 
 class Trail(Projection, ordered=True):

@@ -13,9 +13,11 @@ from hypothesis import strategies as st
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
+from actorkit.ids import shard_of
 from actorkit.journal.comparing import lag_of, lost_records
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.protocols import Append, NewEvent
+from actorkit.journal.protocols import ANY, Append, NewEvent, Sending
+from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.journal import take_shards
 from examples.wallet.domain import NotEnoughMoney, Wallet
 from tests.replication.kit import cli
@@ -68,6 +70,20 @@ async def test_diff_exports_the_lost_events_and_rejections(urls):
     assert msgspec.msgpack.decode(b64decode(event["payload"])) == {"cents": 3}
     assert rejection.items() >= {"event": None, "fields": None, "by": "move", "key": "too-much"}.items()
     assert (result.exit_code, result.stderr) == (0, "lost records: 2 (events: 1)\n")
+
+
+async def test_diff_exports_a_forwarded_reminder_that_7f5fd7a_stored_without_metadata(urls):
+    store = SqliteJournal(urls[0].removeprefix("sqlite:///"))
+    await store.open(4)
+    try:
+        shard = shard_of("wallet/ann", 4)
+        (taken,) = await take_shards(store, [shard])
+        await store.append([Append(shard, taken.epoch, "wallet/ann", ANY, (), 1, b"", sends=(Sending("a/b", b"c"),))])
+    finally:
+        await store.close()
+    result = await cli("journal", "diff", *urls)
+    assert json.loads(result.stdout).items() >= {"entity": "wallet/ann", "event": None, "by": "", "command": ""}.items()
+    assert (result.exit_code, result.stderr) == (0, "lost records: 1 (events: 0)\n")
 
 
 @pytest.mark.parametrize("command", ["lag", "diff"])

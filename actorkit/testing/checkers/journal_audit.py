@@ -93,7 +93,7 @@ def _check_stream(stream: str, records: Sequence[Recorded], contents: Contents) 
         sequence = next(record.sequence for record in records if record.sequence) - 1
     for record in records:
         where = f"event {record.sequence}" if record.sequence else f"the outcome at position {record.position}"
-        if record.time_us < time_us:
+        if record.time_us < time_us and (record.sequence or record.outcome is not None):
             yield Violation("F", stream, f"{where} is {time_us - record.time_us} µs older than the event before it")
         if record.sequence == 0:
             # Without an outcome it is of messages alone, which leave nothing else behind once they are handled.
