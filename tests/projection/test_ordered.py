@@ -156,7 +156,7 @@ async def test_stamps_grow_across_a_reminder_for_another_entity_after_the_clock_
     actor_system.clock.jump(600)
     await system.get(Stone, "0-0").hop(0, 0)
     actor_system.clock.jump(-600)
-    await asyncio.sleep(60)
+    await asyncio.sleep(60)  # Virtual time, in which the reminder becomes due.
     records = await causal.CausalReader(system.store, {0: Cursor(0)}, 100).next()
     assert [each.sequence for each in records] == [1, 2, 0, 1]
     stamps = [stamp_of(each.metadata) for each in records]
