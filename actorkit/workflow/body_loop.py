@@ -2,14 +2,13 @@
 
 It has no clock, no I/O and no threads. Its time is that of the newest outcome, and its timers fire when an outcome
 advances that time. So ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and ``TaskGroup`` behave the same on every
-replay. It runs on the process's own loop, outside of any task there.
+replay. It runs on the thread of the process's own loop, whose current task is suspended meanwhile.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Generator, MappingView, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
 from zlib import crc32
 
 from actorkit._util.bare_loop import BareLoop, Reach
+from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
 from actorkit.workflow.generators import Generators
 
 __all__ = ["NEVER_US", "BodyLoop", "body_loop"]
@@ -116,8 +116,7 @@ class BodyLoop(BareLoop):
     def run_until_waiting(self) -> None:
         """Runs all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
         ready = self._ready
-        before = events._get_running_loop()  # noqa: SLF001 - made for authors of event loops
-        events._set_running_loop(self)  # noqa: SLF001 - as above
+        before = enter_loop(self)
         hooks = sys.get_asyncgen_hooks()
         self._outer_finalizer, self._outer_error = hooks.finalizer, sys.exception()
         sys.set_asyncgen_hooks(self.generators.started, self.generators.dropped)
@@ -130,7 +129,7 @@ class BodyLoop(BareLoop):
                     call.context.run(call.callback, *call.args)
         finally:
             sys.set_asyncgen_hooks(*hooks)
-            events._set_running_loop(before)  # noqa: SLF001 - as above
+            leave_loop(before)
         raise RuntimeError(
             "The workflow function is in a busy loop that never waits for a step, a signal or a timer. Await one of "
             "these in the loop."
@@ -209,14 +208,13 @@ class BodyLoop(BareLoop):
         self.owner = self._outer_error = None
 
     def _close_tasks(self) -> None:
-        before = events._get_running_loop()  # noqa: SLF001 - as above
-        events._set_running_loop(self)  # noqa: SLF001 - as above
+        before = enter_loop(self)
         try:
             for task in list(reversed(self.tasks)) * _DROP_ROUNDS:
                 with suppress(BaseException):
                     cast("Coroutine[Any, Any, Any]", task.get_coro()).close()
         finally:
-            events._set_running_loop(before)  # noqa: SLF001 - as above
+            leave_loop(before)
 
     # ------------------------------------------------------------------------------------------------ asked by asyncio
 
@@ -334,7 +332,7 @@ class BodyLoop(BareLoop):
 
 def body_loop() -> BodyLoop | None:
     """The loop of the current workflow function, if there is one."""
-    loop = events._get_running_loop()  # noqa: SLF001 - does not raise
+    loop = current_loop()
     return loop if isinstance(loop, BodyLoop) else None
 
 
