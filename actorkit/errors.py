@@ -20,6 +20,10 @@
     ├── ConfigurationError               a setting or URL is invalid
     │   └── InvalidId                    an entity id or run id is invalid
     ├── ValueTooLarge                    a value is too large or too deeply nested to store
+    ├── HoldRun                          a step asks for its run to be held
+    ├── VaultError                       a vault cannot be used
+    │   └── SealedValueInvalid           a sealed value is damaged, or belongs to another vault
+    ├── SubjectErased                    nothing can be sealed for an erased subject
     ├── ActorStopped                     the receiving actor has stopped
     ├── EventError                       a stored event cannot be read
     │   ├── UnknownEvent                 no class has its name
@@ -68,6 +72,7 @@ __all__ = [
     "FrameError",
     "HandlerFailed",
     "HandshakeFailed",
+    "HoldRun",
     "IdempotencyKeyReused",
     "InvalidId",
     "JournalCorrupt",
@@ -84,6 +89,7 @@ __all__ = [
     "Rejected",
     "RunCancelled",
     "RunTerminated",
+    "SealedValueInvalid",
     "SimulationError",
     "SimulationEscape",
     "SimulationStuck",
@@ -369,6 +375,15 @@ class ValueTooLarge(ActorkitError, TypeError):
     """
 
 
+class HoldRun(ActorkitError):
+    """Raise this in a workflow step for an error that no retry can cure, such as a revoked credential.
+
+    The run is held at once with this message, whatever the step's `attempts`. Nothing is compensated, and the workflow
+    function does not see the error. The step runs again when the run is retried or its node restarts. Raise `Rejected`
+    instead if the workflow function should handle the failure.
+    """
+
+
 class ActorStopped(ActorkitError):
     """The actor has stopped or never existed. The message was not handled and counts as a dead letter.
 
@@ -389,6 +404,10 @@ class VaultError(ActorkitError):
 
     You will *not* get it for an erased value: `Vault.open` returns `None` then.
     """
+
+
+class SealedValueInvalid(VaultError):
+    """A sealed value is damaged, or this vault does not have its key. A retry fails too."""
 
 
 class SubjectErased(ActorkitError):

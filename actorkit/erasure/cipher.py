@@ -16,7 +16,7 @@ from uuid import UUID
 
 import msgspec
 
-from actorkit.errors import ConfigurationError, VaultError
+from actorkit.errors import ConfigurationError, SealedValueInvalid
 from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.persistence.models import dumped
 
@@ -67,9 +67,11 @@ def check_installed() -> None:
 
 
 def header_of(ciphertext: bytes) -> Header:
-    """Raises ``VaultError`` if the bytes are not a sealed value."""
+    """Raises ``SealedValueInvalid`` if the bytes are not a sealed value."""
     if len(ciphertext) <= _HEADER_BYTES or ciphertext[:1] != _FORMAT:
-        raise VaultError("This sealed value is damaged, or a newer actorkit made it. Only Vault.seal makes valid ones.")
+        raise SealedValueInvalid(
+            "This sealed value is damaged, or a newer actorkit made it. Only Vault.seal makes valid ones."
+        )
     return Header(ciphertext[1 : 1 + VAULT_ID_BYTES], ciphertext[1 + VAULT_ID_BYTES : _HEADER_BYTES])
 
 

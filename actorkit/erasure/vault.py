@@ -15,7 +15,7 @@ from typing import Any, Final, Self, TypeVar, cast
 
 from actorkit.erasure import cipher
 from actorkit.erasure.database import Database, SqliteDatabase, database_at
-from actorkit.errors import ConfigurationError, SubjectErased, VaultError
+from actorkit.errors import ConfigurationError, SealedValueInvalid, SubjectErased, VaultError
 from actorkit.journal.dsn import PasswordSource
 from actorkit.persistence.sealed import Sealed
 
@@ -180,7 +180,7 @@ class Vault:
             type: The value's type. It is needed for records and enums, and for values sealed with a `type`.
 
         Raises:
-            VaultError: If another vault sealed the value, its key is missing or wrong, or it is damaged.
+            SealedValueInvalid: If another vault sealed the value, its key is missing or wrong, or it is damaged.
             TypeError: If `type` is needed and is missing or wrong.
         """
         self._check_started()
@@ -188,15 +188,17 @@ class Vault:
             raise TypeError(f"Vault.open takes a Sealed value, not a {sealed.__class__.__name__}.")
         header, place = cipher.header_of(sealed.ciphertext), self._keys.place
         if header.vault != self._id:
-            raise VaultError(f"{sealed!r} was sealed by another vault than {place}. Check the vault's URL.")
+            raise SealedValueInvalid(f"{sealed!r} was sealed by another vault than {place}. Check the vault's URL.")
         key = await self._key(header.subject)
         if isinstance(key, Erasure):
             return None
         if key is None:
-            raise VaultError(f"{place} has no key for {sealed!r}, which was not erased. Restore a newer backup.")
+            raise SealedValueInvalid(
+                f"{place} has no key for {sealed!r}, which was not erased. Restore a newer backup."
+            )
         plaintext = cipher.decrypt(key, sealed.ciphertext)
         if plaintext is None:
-            raise VaultError(
+            raise SealedValueInvalid(
                 f"The key in {place} does not open {sealed!r}. The value is damaged, or its key was lost in a restore "
                 "and then replaced. Look for the original key in your backups."
             )

@@ -9,13 +9,13 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from actorkit.errors import StepFailed
+from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 
-__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work", "scopes"]
+__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work", "check_limits", "scopes"]
 
 T = TypeVar("T")
 
@@ -43,6 +43,19 @@ class FunctionCall(msgspec.Struct, frozen=True):
     attempts: int | None = None
     timeout_s: float | None = None
     slot: Slot = "task"
+
+
+def check_limits(name: str, attempts: int | None, timeout_s: float | None) -> None:
+    """Raises ``DeclarationError`` if a limit of the step ``name`` makes no sense, as NaN does."""
+    try:
+        if (attempts is None or attempts >= 1) and (timeout_s is None or timeout_s > 0):
+            return
+    except TypeError:
+        pass
+    raise DeclarationError(
+        f"Step {name!r} needs attempts of at least 1 and a positive timeout_s in seconds, not attempts={attempts!r} "
+        f"and timeout_s={timeout_s!r}. Use None for no limit."
+    )
 
 
 class ChildWait(msgspec.Struct, frozen=True):
