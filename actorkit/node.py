@@ -348,6 +348,8 @@ class ActorSystem:
         opened.callback(self.courier.close)
         self.runner.start()
         opened.push_async_callback(self.runner.close)
+        # Shards without running steps move while the runner waits for the others.
+        opened.callback(clustering.cluster.leave)
         self._start_retention(services)
         opened.push_async_callback(self.retention.close)
         self._start_inbox()
@@ -459,8 +461,8 @@ class ActorSystem:
     async def stop(self) -> None:
         """Stops the node. `async with` calls this for you.
 
-        Waits up to `ShardingSettings.drain_timeout_s` for calls in progress, releases the shards and closes the
-        journal.
+        Waits up to `WorkflowSettings.stop_timeout_s` for running steps and stores their results. Then waits up to
+        `ShardingSettings.drain_timeout_s` for calls in progress, releases the shards and closes the journal.
         """
         if self._stage:
             return
@@ -488,7 +490,8 @@ class ActorSystem:
         """Hands off all shards to the other nodes, in preparation for `stop`.
 
         The node stops being `ready` at once, and keeps forwarding calls. This method returns when the node owns no
-        shards or no other node can take them, and at the latest after `ShardingSettings.drain_timeout_s`.
+        shards or no other node can take them. Running steps get `WorkflowSettings.stop_timeout_s` to finish, and the
+        hand-off then takes at most `ShardingSettings.drain_timeout_s`.
 
         Args:
             after_s: Seconds to wait before the hand-off, so that load balancers notice that the node is not ready.
