@@ -38,6 +38,7 @@ from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 from actorkit.workflow.records import RULES
 from actorkit.workflow.rejections import as_rejection
+from actorkit.workflow.texts import located_error_text
 from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait, Work
 
 __all__ = [
@@ -210,17 +211,14 @@ class Execution(Follower):
         step: Step[Any] | None = None
         if outcome.is_time:
             if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
-                raise Unfit(
-                    "Non-determinism: the history has a timer here, but the code does not sleep. Restore the code, or "
-                    "branch on run.version."
-                )
+                raise self.mismatch("the history has a timer here, but the code does not sleep")
         elif outcome.is_cancel:
             self._wind_up()
             self._is_cancelled_late = not main.cancel()
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or not step.has_digest(outcome.digest):
-                raise Unfit(self._unfit(outcome, step))
+                raise self.mismatch(self._difference(outcome, step))
             repeatable = step.is_repeatable(outcome)
             self._settle(step, outcome)
         if not main.done():
@@ -299,17 +297,22 @@ class Execution(Follower):
             del self.waits[wait.signal, wait.about]
         self.waits_changes += 1
 
-    def _unfit(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
-        if step is not None:
-            return (
-                f"Non-determinism: {step.key} is called with other arguments than the first time. Restore the code, or "
-                "branch on run.version."
+    def mismatch(self, difference: str) -> Unfit:
+        """The error for a history that the function does not follow. An error of the function may be the cause."""
+        if isinstance(self.ending, Failed):
+            return Unfit(f"The replay failed before the end of the history: {located_error_text(self.ending.error)}")
+        if self.defect is not None:
+            return Unfit(
+                f"The replay raised {located_error_text(self.defect)}, and then {difference}. Fix that error if it is "
+                "new. Otherwise restore the code, or branch on run.version."
             )
+        return Unfit(f"Non-determinism: {difference}. Restore the code, or branch on run.version.")
+
+    def _difference(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
+        if step is not None:
+            return f"{step.key} is called with other arguments than the first time"
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
-        return (
-            f"Non-determinism: the history has an outcome of {outcome.key}, but the code waits for {waits}. Restore "
-            "the code, or branch on run.version."
-        )
+        return f"the history has an outcome of {outcome.key}, but the code waits for {waits}"
 
     def _run_body(self) -> None:
         try:

@@ -16,6 +16,7 @@ from actorkit.persistence.records import decode_outcome, encode_rejection
 __all__ = [
     "CANCELLED",
     "TIME",
+    "Request",
     "StepOutcome",
     "checked_refusal",
     "decode_outcomes",
@@ -29,6 +30,15 @@ TIME: Final = "time"
 CANCELLED: Final = "cancelled"
 """The name of the outcome that somebody wants the run to end."""
 _REFUSAL_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Digests of what a step without declared arguments has asked, such as a closure or a model request."""
+
+    subjects: tuple[bytes, ...]
+    """One digest for each value that a replay must not replace."""
+    exact: bytes
+    """The digest of everything, including what may differ on replay."""
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -46,6 +56,8 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The step's reply, as MessagePack. For ``TIME``: the time of the last timer that fires; empty: ``at_us``."""
     refusal: bytes = b""
     """Set: the step was refused."""
+    request: Request | None = None
+    """It is apart from ``digest`` because release 0.2.0 neither writes nor reads it."""
 
     @property
     def is_time(self) -> bool:

@@ -110,10 +110,7 @@ async def replay(reader: HistoryReader, start: Callable[[Began, bool], Execution
             outcome = await anext(outcomes, None)
         while outcome is not None and not execution.is_closed:
             if execution.ending is not None:
-                raise Unfit(
-                    f"Non-determinism: the code has returned, but the history has an outcome of {outcome.key}. Restore "
-                    "the code, or branch on run.version."
-                )
+                raise execution.mismatch(f"the code has returned, but the history has an outcome of {outcome.key}")
             execution.tell(outcome)
             if execution.told % _TOLD_AT_ONCE == 0:
                 await asyncio.sleep(0)
