@@ -16,10 +16,11 @@ import msgspec
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.encoding import check_size
 from actorkit.persistence.models import dumped
+from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run import digest_of
 
-__all__ = ["Cron", "Overlap", "SchedulePlan", "newest_ticks", "ticks_after", "with_tick"]
+__all__ = ["Cron", "Overlap", "SchedulePlan", "first_tick_from", "is_tick", "newest_ticks", "ticks_after", "with_tick"]
 
 P = ParamSpec("P")
 Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
@@ -28,15 +29,14 @@ _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
 _EXPRESSION_MAX_CHARS: Final = 1_000
 _ARGUMENTS_MAX_BYTES: Final = 250_000
-_SHORTHANDS: Final = {
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-    "@monthly": "0 0 1 * *",
-    "@weekly": "0 0 * * 0",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@hourly": "0 * * * *",
-}
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class _Default(str):
+    """Tells a zone that was left out from one that was given."""
+
+
+_DEFAULT_ZONE: Final = _Default("UTC")
 
 
 class SchedulePlan(msgspec.Struct, frozen=True):
@@ -62,9 +62,10 @@ class Cron:
     """
 
     expression: str
-    """Five fields (minute, hour, day of month, month, day of week), or a shorthand such as ``@daily``. A sixth
-    field in front gives the seconds."""
-    zone: str = "UTC"
+    """Five fields (minute, hour, day of month, month, day of week), a shorthand such as ``@daily``, or an interval
+    such as ``@every 90m``. A sixth field in front gives the seconds. A line of Quartz, AWS or Kubernetes is translated,
+    and this attribute then has the translation."""
+    zone: str = _DEFAULT_ZONE
     """The IANA name of the time zone in which the expression is read."""
     _: KW_ONLY
     overlap: Overlap = "skip"
@@ -93,6 +94,14 @@ class Cron:
                     f"The {name} of a Cron must be a str of at most {_EXPRESSION_MAX_CHARS:,} characters, "
                     f"not {value!r:.60}."
                 )
+        line = read_line(self.expression)
+        if line.zone and self.zone is not _DEFAULT_ZONE and self.zone != line.zone:
+            raise ConfigurationError(
+                f"The cron expression {line.expression!r} names the zone {line.zone!r:.60}, but zone= is "
+                f"{self.zone!r:.60}. Give the zone once."
+            )
+        object.__setattr__(self, "expression", line.expression)
+        object.__setattr__(self, "zone", line.zone or str.__str__(self.zone))
         if next(ticks_after(self.expression, self.zone, _ANY_TICK), None) is None:
             raise ConfigurationError(f"The cron expression {self.expression!r} never matches. Check its day and month.")
 
@@ -157,8 +166,12 @@ def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetim
     """Yield the ticks later than ``after``, ascending. Both are in UTC. Raises ``ConfigurationError``."""
     from cronsim import CronSim, CronSimError
 
-    fields = _SHORTHANDS.get(expression.strip().lower(), expression)
+    fields = SHORTHANDS.get(expression.strip().lower(), expression)
     tz = _zone(zone)
+    if interval := timedelta(seconds=interval_s(expression)):
+        # Counted from 1970, so that neither a restart nor a change of the clocks moves a tick.
+        while True:
+            yield (after := after + interval - (after - _EPOCH) % interval)
     local = after.astimezone(tz)
     # If the clock is about to be set back, earlier readings come again.
     start = (local - (_utc(local, tz, fold=1) - _utc(local, tz, fold=0))).replace(tzinfo=None)
@@ -175,6 +188,16 @@ def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetim
     for tick in _instants(found, tz, is_fixed=is_fixed):
         if tick > after:
             yield (after := tick)
+
+
+def is_tick(plan: SchedulePlan, at: datetime) -> bool:
+    """True if the plan has a tick at this time."""
+    return first_tick_from(plan, at) == at
+
+
+def first_tick_from(plan: SchedulePlan, at: datetime) -> datetime | None:
+    """Return the plan's first tick at this time or later."""
+    return next(ticks_after(plan.expression, plan.zone, at - timedelta(microseconds=1)), None)
 
 
 def _instants(readings: Iterator[datetime], zone: tzinfo, *, is_fixed: bool) -> Iterator[datetime]:

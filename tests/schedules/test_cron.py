@@ -111,7 +111,7 @@ def test_the_newest_ticks_after_years_are_found_without_counting_them_all():
     "arguments",
     [
         *({"expression": each} for each in ("", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *", "@reboot", None)),
-        *({"expression": each} for each in ("0 0 */31 2 1#2", "0 0 * * 1#2/2", "0 0 ? * *", "0 0 * * 1,5L/2")),
+        *({"expression": each} for each in ("0 0 */31 2 1#2", "0 0 * * 1#2/2", "? 0 * * *", "0 0 * * 1,5L/2")),
         *({"zone": each} for each in ("Berlin", "", "../x", "Europe", "localtime", "+02:00", UTC)),
         {"overlap": "replace"},
         {"catch_up": -1},
