@@ -80,11 +80,11 @@ class Workflow(Generic[P, R]):
         pid = PersistenceId.checked(self.name, id)
         return RunReference(target, pid, self.beginning, self.signature.reply)
 
-    def body(self, run: Run, arguments: bytes) -> Coroutine[Any, Any, R]:
+    def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
         """Calls the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer
-        match.
+        match. With their `digest`, unknown parameters are left out if they have their defaults.
         """
-        bound = self.signature.decode_sent(arguments, b"")
+        bound = self.signature.decode_sent(arguments, digest)
         invoke = self.signature.taking_bound(self.function)
         return cast("Coroutine[Any, Any, R]", invoke(run, *bound))
 

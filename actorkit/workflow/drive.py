@@ -199,7 +199,7 @@ class Drive:
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:
             self._execution = execution
-            execution.on_said = self.channels.say
+            execution.on_said, self.channels.told = self.channels.say, lambda: execution.told
         execution.run(body, cancelled=cancelled)
         return execution
 

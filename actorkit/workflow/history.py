@@ -23,9 +23,10 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.causes import encode_cause
+from actorkit.workflow.failures import KEEPS_INTERRUPTING
 from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import refusal_as_stored
-from actorkit.workflow.parts import ChannelParts
+from actorkit.workflow.parts import ChannelParts, Cut
 from actorkit.workflow.records import (
     PIECE_BYTES,
     RULES,
@@ -173,6 +174,7 @@ class Situation(msgspec.Struct, frozen=True):
     rewinds: tuple[int, ...] = ()
     channels: dict[str, tuple[int, int]] = {}
     """``published`` and ``said`` of each named channel."""
+    cuts: tuple[Cut, ...] = ()
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -220,6 +222,7 @@ def situation_of(state: RunState, version: int) -> Situation:
         state.extended_at,
         state.rewinds,
         dict(state.channels),
+        state.cuts,
     )
 
 
@@ -330,7 +333,9 @@ class RunHistory(
         return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
 
     @command
-    def rewind(self, began_at: int, after: bytes, keep: int, signals: tuple[PendingSignal, ...]) -> None:
+    def rewind(
+        self, began_at: int, after: bytes, keep: int, signals: tuple[PendingSignal, ...], cuts: tuple[Cut, ...] = ()
+    ) -> None:
         """Drops all but ``keep`` outcomes of a held run, as ``rewinding`` has planned it for the history ``after``."""
         state = self.state
         self._check_under_way()
@@ -340,7 +345,8 @@ class RunHistory(
             raise Rejected(
                 f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
             )
-        self.emit(Rewound(keep, signals))
+        cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
+        self.emit(Rewound(keep, signals, cuts=cuts))
         self._wake()
 
     @command
@@ -462,7 +468,8 @@ class RunHistory(
             # Sent with this decision, so the wake-up cannot arrive before the run rests.
             self._send(child, "watch", self._entity.stream)
         why = f"waits for {', '.join(now.waiting_for)}" if rests else state.why or now.why or now.error
-        self.context.note = RunNote(phase, phase in (Phase.RUNNING, Phase.HELD), step, now.failures, storable(why))
+        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(KEEPS_INTERRUPTING))
+        self.context.note = RunNote(phase, is_active, step, now.failures, storable(why))
         return phase != to.phase and phase == Phase.RUNNING
 
     def _store_progress(self, to: Advance) -> None:
@@ -482,12 +489,12 @@ class RunHistory(
             self.emit(Heard(number))
         for each in to.channels:
             for n, parts in enumerate(_in_pieces(each.parts)):
-                said = 0 if n else each.said
+                said, marks = (0, ()) if n else (each.said, each.marks)
                 if each.channel:
                     first, _ = state.channels.get(each.channel, (0, 0))
-                    self.emit(PartsPublished(first, (), 0, each.channel, parts, said))
+                    self.emit(PartsPublished(first, (), 0, each.channel, parts, said, marks))
                 else:
-                    self.emit(PartsPublished(state.published, parts, said))
+                    self.emit(PartsPublished(state.published, parts, said, marks=marks))
 
     def _end(self, to: Advance) -> bool:
         """Ends the run. True: its replacement has begun."""

@@ -15,6 +15,7 @@ import msgspec
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 from actorkit.workflow.outcomes import stored_refusal
+from actorkit.workflow.parts import Cut, Mark, with_cut
 
 __all__ = [
     "PIECE_BYTES",
@@ -39,13 +40,14 @@ __all__ = [
     "chained",
 ]
 
-RULES: Final = 2
+RULES: Final = 3
 """The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
 
 1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
    the function drops is closed outside of the run.
 2. An awaited child run is cancelled with its parent and compensated with its result. Async generators are closed in
    the run. ``as_completed`` refuses coroutines that have no order.
+3. ``publish`` in the workflow function publishes, as ``Run.publish`` does.
 """
 PIECE_BYTES: Final = 1 << 19
 _WHY_MAX_CHARS: Final = 10_000
@@ -115,6 +117,8 @@ class Began(Event):
     """True if the keys of its steps include ``seed``, so that they differ from those of a removed run of this id."""
     parent: str = added(default="")
     """The run that has started it, if the workflow has ``keep``."""
+    sent_digest: bytes = added(default=b"")
+    """Set if the caller has a higher version: the digest of ``arguments``, which may have parameters of that version."""
 
 
 class Told(Event):
@@ -139,6 +143,8 @@ class Rewound(Event):
     """The number of outcomes that still count."""
     signals: tuple[PendingSignal, ...]
     """Signals among the dropped outcomes. They are pending again, under new numbers."""
+    cuts: tuple[Cut, ...] = added(default=())
+    """The channels that lose parts."""
 
 
 class Committed(Event):
@@ -206,6 +212,8 @@ class PartsPublished(Event, name="Published"):
     """If set, ``parts`` and ``said`` are empty and the next two fields replace them, so older nodes skip the parts."""
     channel_parts: tuple[bytes, ...] = added(default=())
     channel_said: int = added(default=0)
+    marks: tuple[Mark, ...] = added(default=())
+    """They also cover the next events if the parts did not fit into this one."""
 
 
 class RunHeld(Event, name="Held"):
@@ -267,6 +275,8 @@ class RunState(State):
     said: int = 0
     channels: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
     """``published`` and ``said`` of each named channel."""
+    cuts: tuple[Cut, ...] = ()
+    """The cuts that rewinds have made in the channels, also in earlier histories."""
     next: Beginning | None = None
     """The next beginning, for when the run has ended."""
     next_cause: bytes = b""
@@ -308,6 +318,12 @@ class RunState(State):
     def rewind(self, event: Rewound) -> None:
         self._run()
         self.rewinds += (event.keep,)
+        for cut in event.cuts:
+            self.cuts = with_cut(self.cuts, cut)
+            if cut.channel:
+                self.channels[cut.channel] = cut.offset, cut.said
+            else:
+                self.published, self.said = cut.offset, cut.said
         self.told, self.chain, self.waits = event.keep, chained(self.chain, b"rewound"), ()
         restored = [
             msgspec.structs.replace(signal, number=number)
@@ -353,11 +369,12 @@ class RunState(State):
 
     @applies(PartsPublished)
     def publish(self, event: PartsPublished) -> None:
-        self.published += len(event.parts)
-        self.said += event.said
+        # ``first`` is beyond the end if the writing node is of a release that ignores cuts.
         if event.channel:
-            published, said = self.channels.get(event.channel, (0, 0))
-            self.channels[event.channel] = published + len(event.channel_parts), said + event.channel_said
+            _, said = self.channels.get(event.channel, (0, 0))
+            self.channels[event.channel] = event.first + len(event.channel_parts), said + event.channel_said
+        else:
+            self.published, self.said = event.first + len(event.parts), self.said + event.said
 
     @applies(RunHeld)
     def hold(self, event: RunHeld) -> None:

@@ -12,7 +12,7 @@ from actorkit.persistence.commands import Method
 from actorkit.persistence.encoding import Encoding, check_size
 from actorkit.workflow.execution import Execution, Follower
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
-from actorkit.workflow.parts import Part, checked_channel
+from actorkit.workflow.parts import Part, Position, checked_channel, position_after
 from actorkit.workflow.run import digest_of
 from actorkit.workflow.texts import storable
 
@@ -26,8 +26,8 @@ R = TypeVar("R")
 class Listener(Protocol):
     """A context that can read the parts of runs."""
 
-    def listen(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[Part]:
-        """Yields a run's parts from that offset on, until the run has ended."""
+    def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
+        """Yields a run's parts from that position on, until the run has ended."""
         ...
 
 
@@ -164,25 +164,26 @@ class RunReference(Generic[P, R]):
         """
         return SignalCommand(self._method("signal"), _signal_arguments)
 
-    def parts(self, *, after: int = -1, channel: str = "") -> AsyncIterator[Part]:
+    def parts(self, *, after: int | str = -1, channel: str = "") -> AsyncIterator[Part]:
         """Yields the stored parts of one channel, and then new ones, until the run has ended.
 
         It waits for a run that has not started. A part replaces all earlier ones from its offset on, because an
-        interrupted step publishes everything again.
+        interrupted or rewound step publishes everything again.
 
         Args:
-            after: The last offset that the reader has received. Each channel has its own offsets, from 0.
+            after: The `resume_token` of the last part that the reader has received, or its `offset`. Only the token
+                detects parts that were replaced while the reader was away.
             channel: The name of the channel.
 
         Raises:
-            ValueError: The channel name is invalid.
+            ValueError: The channel name or the token is invalid.
             TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Listener):
             raise TypeError(
                 f"The parts of {self!r} cannot be read in an entity or a workflow. In a workflow, use relay()."
             )
-        return self._target.listen(self._pid, max(after + 1, 0), checked_channel(channel))
+        return self._target.listen(self._pid, position_after(after), checked_channel(channel))
 
     async def relay(self, *, channel: str = "", into: str = "") -> None:
         """Republishes this run's parts in the calling workflow, as they arrive.

@@ -13,6 +13,7 @@ from actorkit.workflow.history import HANDLERS, RunStatus, Situation
 from actorkit.workflow.outcomes import StepOutcome
 from actorkit.workflow.reading import HistoryReader
 from actorkit.workflow.records import PendingSignal, Phase
+from actorkit.workflow.stored_parts import planned_cuts
 
 __all__ = ["rewind"]
 
@@ -46,7 +47,8 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
             "would remain. Rewind to a later step, or use force."
         )
     signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
-    await Call[None](region, pid, HANDLERS["rewind"], (situation.began_at, situation.chain, keep, signals))
+    cuts = await planned_cuts(journal, str(pid), situation, keep)
+    await Call[None](region, pid, HANDLERS["rewind"], (situation.began_at, situation.chain, keep, signals, cuts))
     return [outcome.key for outcome in dropped]
 
 

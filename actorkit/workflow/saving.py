@@ -84,8 +84,12 @@ class Saver:
     def add_attempts(self, attempts: Attempts, after_stored: Callable[[], None] | None = None) -> None:
         self._attempts[attempts.step] = attempts
         if after_stored is not None:
-            self._after_stored.append(after_stored)
-            self.is_wanted = True
+            self.flush(after_stored)
+
+    def flush(self, after_stored: Callable[[], None]) -> None:
+        """Asks for a save soon, and calls ``after_stored`` when all progress so far is stored."""
+        self._after_stored.append(after_stored)
+        self.is_wanted = True
 
     def is_due(self, execution: Execution, *, is_awaited: bool) -> bool:
         """True if a run that goes on should save now; ``is_awaited``: a step waits for it."""
