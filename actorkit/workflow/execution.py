@@ -173,6 +173,10 @@ class Execution(Follower):
         """The seed of that ``Run``. It tells this execution from those before an ``again`` or a ``replace``."""
         self.attached: dict[object, object] = {}
         """State that limits keep for this execution."""
+        self.on_rewind: list[Callable[[], None]] = []
+        """Called on the function's loop when a rewind has returned all permits and changed ``seed``."""
+        self.suspended: set[object] = set()
+        """The ``scopes`` that wait for their permit again. Their steps must not begin."""
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
@@ -201,7 +205,7 @@ class Execution(Follower):
             self._main.cancel()
         self._run_body()
 
-    def tell(self, outcome: StepOutcome) -> None:
+    def tell(self, outcome: StepOutcome, *, runs: bool = True) -> None:
         """Delivers one outcome, and runs the function until it waits. Raises ``Unfit`` for an unexpected outcome."""
         loop, main = self.loop, self._main
         assert main is not None
@@ -215,6 +219,10 @@ class Execution(Follower):
         elif outcome.is_cancel:
             self._wind_up()
             self._is_cancelled_late = not main.cancel()
+        elif outcome.is_rewind:
+            self.seed = msgspec.msgpack.decode(outcome.reply, type=int)
+            for renew in self.on_rewind:
+                loop.call_soon(renew, context=self._context)
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or not step.has_digest(outcome.digest):
@@ -225,7 +233,8 @@ class Execution(Follower):
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
             self.rests_on = self.told
-        self._run_body()
+        if runs:
+            self._run_body()
 
     def suppose(self, step: Step[Any], value: object) -> None:
         """Gives a step a result that it never had. Only for an execution that is thrown away afterwards."""
@@ -251,6 +260,7 @@ class Execution(Follower):
         self.compensations.drop()
         for held in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
             held.clear()
+        self.on_rewind, self.suspended = [], set()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
@@ -325,6 +335,12 @@ class Execution(Follower):
     def look_at_clock(self) -> None:
         """Notes that the function has read the time, so its next steps may depend on it."""
         self.rests_on = self.told
+
+    def publish(self, part: bytes, channel: str) -> None:
+        """Takes a part that the function has given to ``actorkit.publish``."""
+        # Earlier rules dropped such parts. A replay counts the stored parts, so it would take others for these.
+        if self.rules > 2:
+            self.on_said(part, channel)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Registers an entity call as a step. The future gets its reply or its rejection."""
@@ -459,6 +475,9 @@ class Execution(Follower):
             return
         else:
             ending = BodyRefused(refusal)
+        self._conclude(ending)
+
+    def _conclude(self, ending: Ending) -> None:
         undo_all = isinstance(ending, BodyRefused)
         self._wind_up()
         if (
@@ -478,10 +497,11 @@ class Execution(Follower):
     def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
         if not self.is_closed:
             error = None if unwinding.cancelled() else unwinding.exception()
-            if isinstance(ending, Replaced) and self._is_cancelled_late:
-                # The cancellation is consumed, so the next round must not begin.
-                ending = BodyRefused(RunCancelled("the run was cancelled"))
-            self.ending = ending if error is None else Failed(error)
+            if error is None and self._is_cancelled_late and not isinstance(ending, BodyRefused):
+                # The function had ended and could not hear the cancellation, but its caller was promised one.
+                self._conclude(BodyRefused(RunCancelled("the run was cancelled")))
+            else:
+                self.ending = ending if error is None else Failed(error)
 
     async def _unwind(self, *, undo_all: bool) -> None:
         """Cancels what still runs, and undoes what has come to nothing, the newest first."""

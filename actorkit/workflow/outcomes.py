@@ -15,6 +15,8 @@ from actorkit.persistence.records import decode_outcome, encode_rejection
 
 __all__ = [
     "CANCELLED",
+    "OVERTAKING",
+    "REWOUND",
     "TIME",
     "Request",
     "StepOutcome",
@@ -29,6 +31,10 @@ TIME: Final = "time"
 """The name of the outcome that only says how late it is."""
 CANCELLED: Final = "cancelled"
 """The name of the outcome that somebody wants the run to end."""
+OVERTAKING: Final = 2
+"""The number of a cancellation that the function receives together with the outcome before it."""
+REWOUND: Final = "rewound"
+"""The name of the outcome that a rewind has returned the run's permits. Its reply is the seed for new ones."""
 _REFUSAL_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 
 
@@ -67,6 +73,10 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def is_cancel(self) -> bool:
         return self.name == CANCELLED and not self.digest
+
+    @property
+    def is_rewind(self) -> bool:
+        return self.name == REWOUND and not self.digest
 
     @property
     def key(self) -> str:

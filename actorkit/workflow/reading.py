@@ -13,7 +13,7 @@ from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.execution import Execution, Unfit
 from actorkit.workflow.history import RunHistory, Situation
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
+from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
 from actorkit.workflow.records import Attempts, Began, Committed, Rewound, Told
 from actorkit.workflow.run import Run
 
@@ -39,6 +39,8 @@ class HistoryReader:
         """Every step that ever had a compensation, with its name if it is still pending."""
         self.dropped: dict[str, bytes] = {}
         """The steps that a rewind has dropped, with the digest of their first arguments."""
+        self.dropped_ends: dict[str, bytes] = {}
+        """The ends of other runs among the dropped outcomes, by the name of the step."""
         self.committed_after: int | None = None
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
@@ -62,6 +64,8 @@ class HistoryReader:
                     for outcome in decode_outcomes(data):
                         if rewinds and count >= min(rewinds):
                             self.dropped.setdefault(outcome.key, outcome.digest)
+                            if outcome.name.endswith(" ends") and not outcome.digest and not outcome.refusal:
+                                self.dropped_ends[outcome.name] = outcome.reply
                         else:
                             count += 1
                             yield outcome
@@ -91,7 +95,8 @@ def prepare(
     trace = trace_of_run(str(pid), began.cause)
     execution = Execution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
     try:
-        return execution, workflow.body(Run(execution, pid.id, began.version, began.seed), began.arguments)
+        run = Run(execution, pid.id, began.version, began.seed)
+        return execution, workflow.body(run, began.arguments, began.sent_digest)
     except TypeError as error:
         raise Unfit(f"The run cannot continue, because its arguments do not fit the code: {error}") from error
 
@@ -109,11 +114,15 @@ async def replay(reader: HistoryReader, start: Callable[[Began, bool], Execution
         if never_began:
             outcome = await anext(outcomes, None)
         while outcome is not None and not execution.is_closed:
-            if execution.ending is not None:
+            if execution.ending is not None and not outcome.is_rewind:
                 raise execution.mismatch(f"the code has returned, but the history has an outcome of {outcome.key}")
-            execution.tell(outcome)
+            following = await anext(outcomes, None)
+            if execution.is_closed:
+                return
+            is_overtaken = following is not None and following.number == OVERTAKING and following.is_cancel
+            execution.tell(outcome, runs=not is_overtaken)
             if execution.told % _TOLD_AT_ONCE == 0:
                 await asyncio.sleep(0)
-            outcome = await anext(outcomes, None)
+            outcome = following
     finally:
         await outcomes.aclose()
