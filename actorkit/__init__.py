@@ -47,11 +47,12 @@ from actorkit.readmodel.view import View
 from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
+from actorkit.workflow.hooks import StepAttempt, StepHook, step_hook
 from actorkit.workflow.names import workflow_named
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run, current_run, in_workflow
-from actorkit.workflow.steps import publish, step, step_key
+from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:
     from actorkit.limits import Debounce, Limit, Rule
@@ -105,7 +106,9 @@ __all__ = [
     "Schedule",
     "Sealed",
     "State",
+    "StepAttempt",
     "StepFailed",
+    "StepHook",
     "SystemSettings",
     "Unavailable",
     "Vault",
@@ -130,6 +133,8 @@ __all__ = [
     "query",
     "run",
     "step",
+    "step_cancelled",
+    "step_hook",
     "step_key",
     "tune_gc",
     "upcasts",

@@ -11,7 +11,6 @@ Pure: time comes in, the shards to release go out.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
 
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -20,9 +19,22 @@ __all__ = ["Handoffs"]
 
 
 class Handoffs:
-    """The hand-offs of one node. ``quiet(shard)`` is true if nothing that its entities have begun is unstored."""
+    """The hand-offs of one node. ``quiet(shard)`` is true if nothing that its entities have begun is unstored.
 
-    def __init__(self, shards: Sequence[Shard], *, settings: ShardingSettings, quiet: Callable[[Shard], bool]) -> None:
+    ``may_go(shard)`` is asked before a shard is drained, again and again until it is true.
+    """
+
+    def __init__(
+        self,
+        shards: Sequence[Shard],
+        *,
+        settings: ShardingSettings,
+        quiet: Callable[[Shard], bool],
+        may_go: Callable[[Shard], bool] = lambda _: True,
+    ) -> None:
+        self._may_go = may_go
+        self.is_delayed = False
+        """True if the last look has found a shard that may not go yet."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
@@ -37,9 +49,15 @@ class Handoffs:
             if not shard.draining and (shard.owner is not None or shard.belongs_here or until_s <= now):
                 del moving[shard]
         leaving = (shard for shard in self._shards if shard.epoch and shard.belongs_to and shard not in moving)
-        for shard in islice(leaving, self._settings.handoffs_max - len(moving)):
-            shard.drain()
-            moving[shard] = now + self._settings.handoff_drain_s
+        self.is_delayed = False
+        for shard in leaving:
+            if len(moving) >= self._settings.handoffs_max:
+                break
+            if self._may_go(shard):
+                shard.drain()
+                moving[shard] = now + self._settings.handoff_drain_s
+            else:
+                self.is_delayed = True
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
 
     def released(self, now: float, shards: Iterable[Shard]) -> None:

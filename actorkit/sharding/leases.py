@@ -63,6 +63,7 @@ class Leases:
         quiet: Callable[[Shard], bool],
         fatal: Callable[[JournalFailed], None],
         stamps: Stamps,
+        may_go: Callable[[Shard], bool] = lambda _: True,
     ) -> None:
         """Calls ``acquired(shard, unbroken, head)``, and ``lost(shard)`` for one that is lost or handed off. Nothing
         happens unless ``keep_acquiring`` and ``keep_handing_off`` run."""
@@ -76,7 +77,7 @@ class Leases:
         self._stamps = stamps
         self._loop = asyncio.get_running_loop()
         self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
-        self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet)
+        self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
         self._up: dict[str, str] = {}
         """The addresses of the members that the placement was made for, by name."""
         self._placed = asyncio.Event()
@@ -107,9 +108,12 @@ class Leases:
 
     async def handed_over(self) -> None:
         """Returns when no shard is owned here any more, or nobody is there to take any; at the latest after
-        ``ShardingSettings.drain_timeout_s``. The node is leaving, so the placement gives it nothing."""
+        ``ShardingSettings.drain_timeout_s``, counted from the end of the steps' grace period. The node is leaving, so
+        the placement gives it nothing."""
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._is_releasing or any(shard.epoch for shard in self.shards):
+            if self._handoffs.is_delayed:
+                until_s = self._loop.time() + self._settings.drain_timeout_s
             if self._loop.time() >= until_s or not self._cluster.up:
                 break
             await asyncio.sleep(_LOOK_S)
@@ -256,7 +260,8 @@ class Leases:
                     if shard.belongs_to is not None:
                         self._remoting.send(shard.belongs_to, ShardReleased(shard.number))
             else:
-                await (asyncio.sleep(_LOOK_S) if self._handoffs.moving else self._placed.wait())
+                is_busy = self._handoffs.moving or self._handoffs.is_delayed
+                await (asyncio.sleep(_LOOK_S) if is_busy else self._placed.wait())
 
     def _lose(self, shards: Sequence[Shard]) -> dict[int, int]:
         """Ends the tenures of these shards, and returns the epochs that they had."""

@@ -66,6 +66,8 @@ class Region:
         self._types: dict[str, EntityType] = {}
         self.on_register: Callable[[EntityType], None] = lambda _: None
         """Called with each entity type when it is first used."""
+        self.may_hand_off: Callable[[int], bool] = lambda _: True
+        """Asked with the number of a shard that belongs elsewhere, until it lets the hand-off begin."""
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
         self._cached_shards: dict[PersistenceId, Shard] = {}
@@ -92,6 +94,7 @@ class Region:
             quiet=self.memory.is_quiet,
             fatal=services.fatal,
             stamps=self.stamps,
+            may_go=lambda shard: self.may_hand_off(shard.number),
         )
         self.shards = self.leases.shards
         self.routing = Routing(self.shards, settings=settings, randomness=services.randomness)

@@ -109,7 +109,8 @@ def dependency(provider: Callable[..., Any], /) -> Dependency[Any]:
 
     The function returns or yields the value, and may have ``inject`` parameters itself. Each system calls it once, when
     a step first needs the value. The code after ``yield`` runs when the system stops. If the function raises, the
-    step's attempt fails, and the next attempt calls the function again. A plain ``def`` runs in a thread.
+    step's attempt fails, and the next attempt calls the function again. A plain ``def`` runs in a thread. The
+    opening does not count against the ``timeout_s`` of the steps that wait for it.
 
     Args:
         provider: The function that returns or yields the value.
@@ -189,13 +190,21 @@ class _Holder:
         self.opened: asyncio.Future[object] = loop.create_future()
         self.closing = asyncio.Event()
         self.waiters = 0
+        self.is_overdue = False
+        self.is_in_thread = False
         self.task: asyncio.Task[None]
+
+    def give_up_if_overdue(self) -> None:
+        """Cancels an opening that hangs, so that a later attempt can start another. A thread cannot be cancelled."""
+        if self.is_overdue and not (self.waiters or self.is_in_thread or self.opened.done()):
+            self.task.cancel()
 
 
 class Dependencies:
     """The dependencies of one running system."""
 
-    def __init__(self, overrides: dict[Dependency[Any], object], threads: StepThreads) -> None:
+    def __init__(self, overrides: dict[Dependency[Any], object], threads: StepThreads, open_timeout_s: float) -> None:
+        self._open_timeout_s = open_timeout_s
         self._overrides = overrides
         self._threads = threads
         self._holders: dict[Dependency[Any], _Holder] = {}
@@ -203,7 +212,7 @@ class Dependencies:
         self._is_closed = False
 
     async def get(self, dependency: Dependency[Any]) -> object:
-        """Returns the value, and opens it first if necessary. Callers at the same time share one attempt."""
+        """Returns the value, and opens it first if necessary. The opening is shared, and outlasts its callers."""
         if dependency in self._overrides:
             return self._overrides[dependency]
         while True:
@@ -214,9 +223,7 @@ class Dependencies:
                     await asyncio.wait([holder.opened])
                 finally:
                     holder.waiters -= 1
-                    if not holder.waiters and not holder.opened.done():
-                        # Otherwise an opening that hangs would block all later attempts too.
-                        holder.task.cancel()
+                    holder.give_up_if_overdue()
             if not holder.opened.cancelled():
                 return holder.opened.result()
 
@@ -228,13 +235,20 @@ class Dependencies:
         # The value outlives the step that asks first, so it gets none of that step's context.
         holder.task = loop.create_task(self._hold(dependency, holder), name="actorkit.dependency", context=Context())
         holder.task.add_done_callback(partial(self._ended, dependency, holder))
+        timer = loop.call_later(self._open_timeout_s, self._overdue, dependency, holder)
+        holder.opened.add_done_callback(lambda _: timer.cancel())
         return holder
+
+    def _overdue(self, dependency: Dependency[Any], holder: _Holder) -> None:
+        _log.warning("workflow.dependency_slow", dependency=dependency.name, waited_s=self._open_timeout_s)
+        holder.is_overdue = True
+        holder.give_up_if_overdue()
 
     async def _hold(self, dependency: Dependency[Any], holder: _Holder) -> None:
         step_dependencies.set(self)
         async with AsyncExitStack() as stack:
             try:
-                value = await self._open(dependency, stack)
+                value = await self._open(dependency, holder, stack)
             except asyncio.CancelledError as error:
                 if holder.task.cancelling():
                     raise
@@ -243,13 +257,14 @@ class Dependencies:
             holder.opened.set_result(value)
             await holder.closing.wait()
 
-    async def _open(self, dependency: Dependency[Any], stack: AsyncExitStack) -> object:
+    async def _open(self, dependency: Dependency[Any], holder: _Holder, stack: AsyncExitStack) -> object:
         provider = dependency.provider
         needed = {name: await self.get(each) for name, each in dependency.needs.items()}
         if inspect.isasyncgenfunction(provider):
             return await stack.enter_async_context(asynccontextmanager(provider)(**needed))
         if inspect.iscoroutinefunction(provider):
             return await provider(**needed)
+        holder.is_in_thread = True
         if not inspect.isgeneratorfunction(provider):
             return await self._threads.run(partial(provider, **needed))
         manager = contextmanager(provider)(**needed)

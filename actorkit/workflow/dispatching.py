@@ -7,25 +7,34 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import structlog
 
 from actorkit._util.backoff import backoff_s
+from actorkit._util.bare_loop import BareLoop
 from actorkit._util.spans import tracing
+from actorkit._util.stalls import stall_watch
 from actorkit.call_context import ambient
-from actorkit.errors import IdempotencyKeyReused, Rejected, StepFailed
+from actorkit.errors import HoldRun, IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.persistence.calls import Call
+from actorkit.workflow.body_loop import BodyLoop
 from actorkit.workflow.dependencies import step_dependencies
+from actorkit.workflow.django_connections import recover_django
+from actorkit.workflow.failures import KEEPS_INTERRUPTING, mark_permanent, permanent_cause
 from actorkit.workflow.history import Activity
+from actorkit.workflow.hooks import await_with_hooks, hooks
+from actorkit.workflow.jobs import Job
 from actorkit.workflow.outcomes import StepOutcome, checked_refusal, refusal_as_stored
 from actorkit.workflow.parts import Channels, TooManyParts
+from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.records import Attempts
 from actorkit.workflow.saving import UNSAVED_MAX, Saver
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.texts import error_text, storable
 from actorkit.workflow.threads import step_threads
+from actorkit.workflow.time_limit import TimeLimit
 from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait
 
 __all__ = ["Dispatcher"]
@@ -38,59 +47,13 @@ _SHOWN_FAILURES: Final = 3
 """From this many failures on, a step is logged and shown in the table of runs."""
 _RECORDED_FAILURES: Final = 100
 """Of a step without a limit of attempts, the history has this many failures, and then every hundredth."""
+_SUSPECT_ROUNDS: Final = 2
+"""A step is a suspect for this many interruptions before it is held."""
 _ABANDONED: Final = refusal_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
 
 
-class _Job:
-    """One step, from the time when the function asks for it until it has an outcome."""
-
-    __slots__ = (
-        "attempt",
-        "error",
-        "failed",
-        "interrupted",
-        "is_replayed",
-        "is_stopped",
-        "reply",
-        "slots",
-        "step",
-        "task",
-        "timer",
-    )
-
-    def __init__(self, step: Step[Any], *, is_replayed: bool) -> None:
-        self.step = step
-        self.is_replayed = is_replayed
-        """True if an earlier drive has asked for the step too."""
-        self.failed = 0
-        self.interrupted = 0
-        self.attempt = 1
-        self.error = ""
-        self.is_stopped = False
-        """True once no attempt may start any more."""
-        self.slots: Slots | None = None
-        """Set while the job holds one of these slots."""
-        self.task: asyncio.Task[None] | None = None
-        self.timer: asyncio.TimerHandle | None = None
-        self.reply: tuple[object] | BaseException | None = None
-        """What the task has returned or raised."""
-
-    @property
-    def limit(self) -> int | None:
-        work = self.step.work
-        return work.attempts if isinstance(work, FunctionCall) else None
-
-    @property
-    def spent(self) -> int:
-        """The attempts that count against the limit. One interruption is free: an ordinary restart fails no step."""
-        return self.failed + max(self.interrupted - 1, 0)
-
-    def record(self, *, running: bool) -> Attempts:
-        return Attempts(self.step.key, self.failed, self.interrupted, running, self.error)
-
-
 class Dispatcher:
-    """The steps of one run that have no outcome, other than waits for signals."""
+    """The steps of one run that have no outcome, other than waits for signals. Implements ``RunSteps``."""
 
     def __init__(
         self, services: DriveServices, stream: str, driver: tuple[int, int], saver: Saver, channels: Channels
@@ -109,14 +72,22 @@ class Dispatcher:
         """Steps that are asked for after this many outcomes have surely not begun before."""
         self.children: dict[Step[Any], str] = {}
         """The steps that do nothing but wait for another run, with its stream."""
-        self._jobs: dict[Step[Any], _Job] = {}
-        self._relays: set[_Job] = set()
-        self._notable: dict[_Job, None] = {}
+        self._jobs: dict[Step[Any], Job] = {}
+        self._relays: set[Job] = set()
+        self._notable: dict[Job, None] = {}
         """Jobs that have failed, or that go on although they are abandoned."""
-        self._gated: deque[_Job] = deque()
+        self._gated: deque[Job] = deque()
         """Jobs that rest on what is not stored yet, in the order in which that is stored."""
         self._dropped: dict[str, bytes] = {}
         self._is_halted = False
+        self._resumed_at = -1
+        """After a possible crash, the number of stored outcomes. A step that rests on no more may have begun."""
+        self._parked: list[Job] = []
+        """Jobs that do not start because the shard is to leave."""
+        self._has_results = False
+        self.running = 0
+        self.flushes = 0
+        services.grace.runs.setdefault(driver[0], {})[self] = None
 
     @property
     def is_busy(self) -> bool:
@@ -158,26 +129,23 @@ class Dispatcher:
         """Takes the steps that are open after a replay."""
         self._dropped = dropped
         self.surely_new = told + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
+        after_crash = self._services.seen_alive.pop(self._stream, None) != self._driver[1]
+        self._resumed_at = told if after_crash else -1
         for job in self._add(steps, is_replayed=True):
-            record = attempts.get(job.step.key)
-            if record is None:
-                # A first attempt is not recorded, so it may have been under way.
-                job.interrupted = 1
-                continue
-            job.failed, job.interrupted, job.error = record.failed, record.interrupted + record.running, record.error
-            job.attempt = job.spent + 1
+            job.resume(attempts.get(job.step.key), after_crash=after_crash)
             if job.failed:
                 self._notable[job] = None
 
     def add(self, steps: Iterable[Step[Any]]) -> None:
         """Takes steps that the function has just asked for. ``begin`` starts them."""
-        for _ in self._add(steps, is_replayed=False):
-            pass
+        for job in self._add(steps, is_replayed=False):
+            if job.step.rests_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
+                job.resume(None, after_crash=True)
 
-    def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[_Job]:
+    def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[Job]:
         for step in steps:
             if not isinstance(step.work, Wait):
-                job = self._jobs[step] = _Job(step, is_replayed=is_replayed)
+                job = self._jobs[step] = Job(step, is_replayed=is_replayed)
                 self._gated.append(job)
                 yield job
 
@@ -216,12 +184,15 @@ class Dispatcher:
         """Starts nothing any more; the run is held. That does not count against the attempts of its steps."""
         self._is_halted = True
         for job in self._jobs.values():
-            if job.limit is not None:
+            if job.limit is not None or job.is_recorded:
                 self._saver.add_attempts(job.record(running=False))
 
     def close(self, *, cancel: bool) -> None:
         """Forgets all steps. ``cancel``: running functions are cancelled, since they may start again elsewhere."""
         self._is_halted, self.changed = True, _nothing
+        self._services.grace.runs[self._driver[0]].pop(self, None)
+        if self.running:
+            self._services.note_alive(self._stream, self._driver[1])
         jobs, self._jobs = self._jobs, {}
         for job in jobs.values():
             job.is_stopped = True
@@ -231,16 +202,46 @@ class Dispatcher:
             if job.task is None:
                 self._release(job)
             elif cancel:
-                job.task.cancel()
-        for held in (self._gated, self._notable, self._relays, self.children):
+                job.cancel()
+            elif job.current is not None:
+                job.current.is_cancelled = True
+        for held in (self._gated, self._notable, self._relays, self._parked, self.children):
             held.clear()
+
+    # ------------------------------------------------------------------------------------ asked when the shard leaves
+
+    def flush(self) -> None:
+        if self._has_results:
+            self._has_results = False
+            self.flushes += 1
+            self._saver.flush(self._flushed)
+            self._services.loop.call_soon(self.changed)
+
+    def _flushed(self) -> None:
+        self.flushes -= 1
+
+    def interrupt(self) -> list[str]:
+        jobs = [job for job in self._jobs.values() if job.slots is not None and not job.is_stopped]
+        jobs = [job for job in jobs if job.task is None or job.cancel()]
+        for job in jobs:
+            job.is_interrupted = True
+            if job.is_recorded and job.limit is None:
+                self._saver.add_attempts(job.record(running=False))
+                self._has_results = True
+        self.flush()
+        return [f"{self._stream} {job.step.key}" for job in jobs]
+
+    def unpark(self) -> None:
+        parked, self._parked = self._parked, []
+        for job in parked:
+            self._start_again(job)
 
     # -------------------------------------------------------------------------------------------------- all attempts
 
-    def _start(self, job: _Job) -> None:
+    def _start(self, job: Job) -> None:
         job.timer = None
         work = job.step.work
-        if job.is_stopped or self._is_halted:
+        if job.is_stopped or self._is_halted or self.why_held:
             return
         if job.limit is not None and job.spent >= job.limit:
             self._give_up(job)
@@ -256,34 +257,43 @@ class Dispatcher:
             # It takes no slot, or relays could take all of them from the steps that they wait for.
             self._relays.add(job)
             self._begin_task(job)
+        elif job.interrupted > 1:
+            self._start_suspect(job)
         else:
-            assert isinstance(work, FunctionCall)
-            slots = self._services.slots[work.slot]
-            slots.request(partial(self._take_slot, job, slots))
+            self._request_slot(job)
 
-    def _start_again(self, job: _Job) -> None:
+    def _start_again(self, job: Job) -> None:
         self._start(job)
         self.changed()
 
-    def _failed(self, job: _Job, error: str) -> None:
-        """Retries a step later: a technical failure is no outcome."""
+    def _failed(self, job: Job, raised: BaseException) -> None:
+        """Retries a step later, unless that is useless: a technical failure is no outcome."""
+        cause = permanent_cause(raised)
+        error = error_text(cause or raised)
+        if cause is not None and (job.limit is None or isinstance(cause, HoldRun)):
+            self._hold(job, f"{job.step.key} has failed with an error that no retry can cure. {error}", error)
+            return
         job.failed, job.error = job.failed + 1, error
+        job.is_recorded |= job.limit is not None
         self._notable[job] = None
-        if job.limit is not None and job.spent >= job.limit:
+        if job.limit is not None and (job.spent >= job.limit or cause is not None):
             self._give_up(job)
             return
         self._channels.ended(job.step.key, again=True)
-        if job.limit is not None or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
+        if job.is_recorded or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
             self._saver.add_attempts(job.record(running=False))
-        if job.limit is not None or job.failed >= _SHOWN_FAILURES:
+        if job.is_recorded or job.failed >= _SHOWN_FAILURES:
             self._saver.is_wanted = True
         if job.failed >= _SHOWN_FAILURES:
             _log.warning("workflow.step_retried", run=self._stream, step=job.step.key, tries=job.failed, why=error)
+        if job.limit is None and (watch := stall_watch(self._services.loop)) is not None:
+            has_timer = cast("BodyLoop", job.step.future.get_loop()).next_timer_us is not None
+            watch.failed(f"step {job.step.key} of run {self._stream}", job.failed, error, has_deadline=has_timer)
         settings = self._services.settings
         delay_s = backoff_s(job.failed, settings.retry_first_s, settings.retry_max_s)
         job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
-    def _give_up(self, job: _Job) -> None:
+    def _give_up(self, job: Job) -> None:
         why = f"{job.step.name} has failed {job.failed} times, most recently with {job.error}"
         if job.interrupted > 1:
             failures = f", and has failed {job.failed} times, most recently with {job.error}" if job.failed else ""
@@ -294,7 +304,7 @@ class Dispatcher:
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
         self._finish(job, refusal=refusal_as_stored(StepFailed(storable(why))))
 
-    def _stop(self, job: _Job) -> None:
+    def _stop(self, job: Job) -> None:
         if job.is_stopped:
             return
         job.is_stopped = True
@@ -304,9 +314,9 @@ class Dispatcher:
             # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
             self._channels.ended(job.step.key, again=False)
             self.children.pop(job.step, None)
-            job.task.cancel()
+            job.cancel()
 
-    def _finish(self, job: _Job, reply: bytes = b"", refusal: bytes = b"") -> None:
+    def _finish(self, job: Job, reply: bytes = b"", refusal: bytes = b"") -> None:
         step = job.step
         job.is_stopped = True
         if job.timer is not None:
@@ -318,10 +328,10 @@ class Dispatcher:
         self.children.pop(step, None)
         self._channels.ended(step.key, again=False)
         now_us = self._services.clock.wall_us()
-        self.outcomes.append(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal))
+        self.outcomes.append(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal, step.request))
 
-    def _hold(self, job: _Job, why: str, error: BaseException) -> None:
-        job.error = error_text(error)
+    def _hold(self, job: Job, why: str, error: str) -> None:
+        job.error = error
         self._notable = {job: None}
         self._channels.ended(job.step.key, again=True)
         self.why_held = self.why_held or why
@@ -329,14 +339,16 @@ class Dispatcher:
     def _key_of(self, step: Step[Any]) -> str:
         """The same for all attempts of the step, and for no other step of any run."""
         named = f"{self._stream}\n{self._saver.began_at}{self._saver.key_salt}\n{step.name}\n{step.number}"
-        if self._dropped and not step.has_digest(self._dropped.get(step.key, step.digest)):
-            # After a rewind, a step with other arguments is another step.
-            named += f"\n{step.digest.hex()}"
+        if step.key in self._dropped:
+            first, asked = self._dropped[step.key], step.digest + (step.request.exact if step.request else b"")
+            if first != asked and not step.has_digest(first):
+                # After a rewind, a step with other arguments is another step.
+                named += f"\n{asked.hex()}"
         return blake2b(named.encode(), digest_size=16).hexdigest()
 
     # ------------------------------------------------------------------------------------------------ calls of entities
 
-    def _call(self, job: _Job, asked: Call[Any]) -> None:
+    def _call(self, job: Job, asked: Call[Any]) -> None:
         """Calls an entity. It acts once: its answer is stored there under the step's key."""
         services, step = self._services, job.step
         if self.is_lost or not services.region.shards[self._driver[0]].lease_is_valid():
@@ -353,49 +365,97 @@ class Dispatcher:
                 call.attempt = 2
         services.region.begin(call).add_done_callback(partial(self._answered, job))
 
-    def _answered(self, job: _Job, answer: asyncio.Future[Any]) -> None:
+    def _answered(self, job: Job, answer: asyncio.Future[Any]) -> None:
         error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
         if job.is_stopped:
             return
         if error is None:
             self._finish(job, job.step.reply.encode(answer.result()))
         elif isinstance(error, IdempotencyKeyReused):
-            self._hold(
-                job, f"Non-determinism: {job.step.key} is called with other arguments than before. {error}", error
-            )
+            why = f"Non-determinism: {job.step.key} is called with other arguments than before. {error}"
+            self._hold(job, why, error_text(error))
         elif isinstance(error, Rejected):
             self._finish(job, refusal=refusal_as_stored(error))
         else:
-            self._failed(job, error_text(error))
+            self._failed(job, error)
         self.changed()
 
     # ------------------------------------------------------------------------------------ functions and waits for runs
 
-    def _take_slot(self, job: _Job, slots: Slots) -> bool:
+    def _start_suspect(self, job: Job) -> None:
+        """Starts a step that has been interrupted more than once, or holds the run if the step is the cause."""
+        step, most = job.step, self._services.settings.interruptions_max
+        if job.limit is None and job.has_crashed_alone and job.interrupted >= most:
+            # A retry of the run allows one more attempt.
+            job.interrupted = most - 1
+            why = (
+                f"{KEEPS_INTERRUPTING}: {step.key} was running at each of several crashes or stalls "
+                f"(WorkflowSettings.interruptions_max is {most}). It may run out of memory, end the process, block the "
+                "event loop or hold the GIL. Fix it, for example by using a subprocess, and then retry the run."
+            )
+            self._hold(job, why, job.error)
+            self._services.loop.call_soon(self.changed)
+            return
+        if job.has_crashed_alone:
+            _log.warning("workflow.step_interrupted", run=self._stream, step=step.key, times=job.interrupted)
+        job.has_crashed_alone = False
+        suspicion = job.interrupted - max(most - _SUSPECT_ROUNDS, 2)
+        if suspicion < 0:
+            self._request_slot(job)
+        else:
+            self._services.quarantine.enter(job, suspicion, partial(self._stands, job))
+
+    def _stands(self, job: Job, standing: Standing) -> None:
+        starts, job.standing = job.standing is None, standing
+        if starts:
+            self._request_slot(job)
+        elif job.slots is not None and not (job.is_stopped or job.is_interrupted or self._is_halted):
+            self._saver.add_attempts(job.record(running=True))
+            self._saver.is_wanted = True
+            self._services.loop.call_soon(self.changed)
+
+    def _request_slot(self, job: Job) -> None:
+        assert isinstance(job.step.work, FunctionCall)
+        slots = self._services.slots[job.step.work.slot]
+        slots.request(partial(self._take_slot, job, slots))
+
+    def _take_slot(self, job: Job, slots: Slots) -> bool:
         if job.is_stopped or self._is_halted:
             return False
+        if self._driver[0] in self._services.grace.leaving:
+            self._release(job)
+            self._parked.append(job)
+            return False
         job.slots = slots
-        if job.limit is not None and (job.failed or job.is_replayed):
-            # Stored first, so that an attempt that kills its process is counted.
+        self.running += 1
+        if job.is_recorded:
             self._saver.add_attempts(job.record(running=True), partial(self._begin_task, job))
             self._services.loop.call_soon(self.changed)
         else:
             self._begin_task(job)
         return True
 
-    def _release(self, job: _Job) -> None:
+    def _release(self, job: Job) -> None:
+        if job.interrupted:
+            job.standing = None
+            self._services.quarantine.leave(job)
         slots, job.slots = job.slots, None
         if slots is not None:
+            self.running -= 1
             slots.release()
 
-    def _begin_task(self, job: _Job) -> None:
-        if not job.is_stopped and not self._is_halted:
+    def _begin_task(self, job: Job) -> None:
+        if job.is_interrupted:
+            job.is_interrupted = False
+            self._release(job)
+            self._start(job)
+        elif not job.is_stopped and not self._is_halted:
             job.reply = None
             job.task = self._services.begin_task(self._attempt(job))
             # A callback sees every end, also a cancellation before the task's first turn.
             job.task.add_done_callback(partial(self._attempted, job))
 
-    async def _attempt(self, job: _Job) -> None:
+    async def _attempt(self, job: Job) -> None:
         work = job.step.work
         if job.is_stopped or self.is_lost:
             return
@@ -414,7 +474,7 @@ class Dispatcher:
         except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
             job.reply = error
 
-    async def _measure_function(self, job: _Job, work: FunctionCall) -> object:
+    async def _measure_function(self, job: Job, work: FunctionCall) -> object:
         services, step, began_s = self._services, job.step, self._services.loop.time()
         try:
             if tracing.tracer is None:
@@ -424,31 +484,51 @@ class Dispatcher:
         finally:
             services.step_seconds.observe(services.loop.time() - began_s)
 
-    async def _run_function(self, job: _Job, work: FunctionCall) -> object:
+    async def _run_function(self, job: Job, work: FunctionCall) -> object:
         """Runs a function with effects outside, at least once."""
-        ambient.set(job.step.trace)
-        under_key.set(partial(self._key_of, job.step))
-        publisher.set(partial(self._publish, job, job.failed))
-        current_attempt.set(Attempt(job.attempt, partial(self._channels.take_back, job.step.key)))
-        step_dependencies.set(self._services.dependencies)
-        step_threads.set(self._services.threads)
-        function = self._services.begin_function(job.step.name, work)
-        if work.timeout_s is None:
-            return await function
-        limit = asyncio.timeout(work.timeout_s)
+        services, step = self._services, job.step
+        attempt = job.current = Attempt(
+            self._stream, step.name, job.attempt, partial(self._channels.take_back, step.key)
+        )
+        ambient.set(step.trace)
+        under_key.set(partial(self._key_of, step))
+        publisher.set(partial(self._publish, job, attempt))
+        current_attempt.set(attempt)
+        step_dependencies.set(services.dependencies)
+        step_threads.set(services.threads)
+        limit = None
+        if work.timeout_s is not None:
+            limit = attempt.limit = TimeLimit(work.timeout_s, services.settings.open_timeout_s, job.cancel)
+            limit.start()
         try:
-            async with limit:
-                return await function
-        except TimeoutError:
-            if not limit.expired():
+            if hooks:
+                begin = partial(services.begin_function, step.name, work)
+                result = await await_with_hooks(attempt, begin, has_thread=work.slot == "thread")
+            else:
+                result = await services.begin_function(step.name, work)
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, Exception) and work.slot == "task" and not isinstance(services.loop, BareLoop):
+                await recover_django(error)
+            if limit is None or not limit.exceeded or isinstance(error, Rejected | HoldRun):
                 raise
-            raise TimeoutError(f"the attempt took longer than timeout_s={work.timeout_s:g}") from None
+            raise TimeoutError(limit.exceeded) from None
+        finally:
+            if limit is not None:
+                limit.stop()
+        if limit is not None and limit.exceeded:
+            # The function has swallowed its cancellation, so its result may be partial.
+            raise TimeoutError(limit.exceeded)
+        return result
 
-    def _publish(self, job: _Job, failed: int, part: bytes, channel: str) -> None:
-        if not job.is_stopped and job.failed == failed:
-            self._channels.tail(channel).publish(job.step.key, part)
+    def _publish(self, job: Job, attempt: Attempt, part: bytes, channel: str) -> None:
+        if not job.is_stopped and job.current is attempt:
+            try:
+                self._channels.tail(channel).publish(job.step.key, part)
+            except TooManyParts as error:
+                mark_permanent(error)
+                raise
 
-    async def _relay(self, job: _Job, work: Relay) -> None:
+    async def _relay(self, job: Job, work: Relay) -> None:
         try:
             tail, source = self._channels.tail(work.into), job.step.key
             async for first, parts in self._services.ends.pages(work.pid, 0, work.channel):
@@ -458,7 +538,7 @@ class Dispatcher:
         except TooManyParts as error:
             raise StepFailed(f"the parts of {work.pid} cannot be relayed: {error}") from error
 
-    async def _follow(self, job: _Job, work: ChildWait) -> tuple[bytes, bytes]:
+    async def _follow(self, job: Job, work: ChildWait) -> tuple[bytes, bytes]:
         ends = self._services.ends
         if job.step not in self.children:
             # Only a run that knows that its child has not ended may leave memory: the end wakes it at once.
@@ -469,21 +549,34 @@ class Dispatcher:
             self._services.loop.call_soon(self.changed)
         return await ends.follow(work.pid, has_ended=False, through_replacement=True)
 
-    def _attempted(self, job: _Job, _: asyncio.Task[None]) -> None:
+    def _attempted(self, job: Job, _: asyncio.Task[None]) -> None:
         reply, job.reply, job.task = job.reply, None, None
+        is_interrupted, job.is_interrupted = job.is_interrupted, False
+        if job.current is not None:
+            # A thread that the attempt has left behind can stop now.
+            job.current.is_cancelled, job.current, self._has_results = True, None, True
         self._release(job)
         if job.step not in self._jobs:
             return
         self.children.pop(job.step, None)
-        if isinstance(reply, tuple | Rejected):
+        if isinstance(reply, tuple | Rejected) and not is_interrupted:
             self._store(job, reply)
         elif job.is_stopped:
             self._finish(job, refusal=_ABANDONED)
+        elif is_interrupted:
+            self._channels.ended(job.step.key, again=True)
+            self._start(job)
         elif not self._is_halted and not self.is_lost:
-            self._failed(job, error_text(reply or asyncio.CancelledError()))
+            if isinstance(reply, SystemExit):
+                # The step is ending the process. Its attempt stays stored as running, as after any other crash.
+                job.timer = self._services.loop.call_later(self._services.settings.retry_max_s, self._start_again, job)
+                return
+            self._failed(job, reply or asyncio.CancelledError())
+        if self._driver[0] in self._services.grace.leaving:
+            self.flush()
         self.changed()
 
-    def _store(self, job: _Job, reply: tuple[object] | Rejected) -> None:
+    def _store(self, job: Job, reply: tuple[object] | Rejected) -> None:
         step = job.step
         try:
             if isinstance(reply, Rejected):
@@ -494,7 +587,7 @@ class Dispatcher:
             if not job.is_stopped:
                 # The step has had its effect. Another attempt would repeat that, and fail in the same way.
                 what = "rejection" if isinstance(reply, Rejected) else "result"
-                self._hold(job, f"The {what} of {step.key} cannot be stored: {error}", error)
+                self._hold(job, f"The {what} of {step.key} cannot be stored: {error}", error_text(error))
                 return
             stored = b"", _ABANDONED
         self._finish(job, *stored)

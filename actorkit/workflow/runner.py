@@ -15,6 +15,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit._util.clock import Clock
+from actorkit._util.stalls import stall_watch
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, Store
@@ -25,9 +26,11 @@ from actorkit.sharding.shard import Shard
 from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.drive import AGAIN_S, Drive
 from actorkit.workflow.ends import Ends
+from actorkit.workflow.grace import Grace
 from actorkit.workflow.history import HANDLERS, RunHistory
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Channels, Tail
+from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.records import Began, Ended, Phase, Rewound, Signalled, Superseded
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
@@ -41,6 +44,8 @@ _log = structlog.get_logger("actorkit.workflow")
 _PAGE: Final = 1_000
 _LOOK_AROUND_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
+_THREADS_END_S: Final = 2.0
+"""How long the threads of cancelled steps get to end before their dependencies close."""
 _codec: Final = entity_type_of(RunHistory).codec
 
 
@@ -67,6 +72,7 @@ class Runner:
         """The number of drives that there have been."""
         self.settings = settings
         self.loop = asyncio.get_running_loop()
+        self._stalls = stall_watch(self.loop)
         threads = StepThreads(settings.threads_max)
         self.services = DriveServices(
             loop=self.loop,
@@ -76,14 +82,17 @@ class Runner:
             clock=clock,
             settings=settings,
             slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
-            dependencies=Dependencies(overrides, threads),
+            dependencies=Dependencies(overrides, threads, settings.open_timeout_s),
             threads=threads,
+            grace=Grace(self.loop, settings.stop_timeout_s),
+            quarantine=Quarantine(self.loop),
             begin_function=lambda _, call: call.begin(),
             begin_task=self.begin_task,
             take_up_again=self.take_up_again,
             set_idle=self._set_idle,
             left=self.left,
         )
+        region.may_hand_off = self.services.grace.is_over
         self._drives: dict[str, Drive] = {}
         self._idle: set[str] = set()
         """The runs in memory that only wait for other runs."""
@@ -103,6 +112,10 @@ class Runner:
         self.begin_task(self._take_up_active())
 
     def _look_around(self) -> None:
+        grace = self.services.grace
+        for number in list(grace.leaving):
+            if not self._closed and not self.region.shards[number].belongs_to:
+                grace.call_off(number)
         for drive in list(self._drives.values()):
             drive.look_around()
         self._looks_around = bool(self._drives)
@@ -114,15 +127,21 @@ class Runner:
         self._closed = True
         for drive in list(self._drives.values()):
             drive.close(cancel=False)
+        self.services.parking.close()
 
     async def close(self) -> None:
-        """Drops all runs, and ends what still runs for them."""
-        self.drop()
-        for task in self._tasks:
-            task.cancel()
+        """Gives running steps their grace period. Then drops all runs, and ends what still runs for them."""
+        self._closed = True
+        try:
+            await self.services.grace.finish()
+        finally:
+            self.drop()
+            for task in self._tasks:
+                task.cancel()
         threads, timeout_s = self.services.threads, self.settings.stop_timeout_s
-        await threads.drain(timeout_s)
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await threads.drain(min(timeout_s, _THREADS_END_S))
+        if self._tasks and (left := (await asyncio.wait(self._tasks, timeout=max(timeout_s, AGAIN_S)))[1]):
+            _log.warning("workflow.steps_left_running", count=len(left), hint="A step ignores its cancellation.")
         await self.services.dependencies.close(timeout_s)
         await threads.drain(0)
         threads.close()
@@ -157,9 +176,8 @@ class Runner:
         return await self.ends.rewind(pid, step, force=force)
 
     def live_run(self, stream: str) -> Drive | None:
-        """The run, if it is being executed here."""
-        drive = self._drives.get(stream)
-        return drive if drive is not None and drive.is_live else None
+        """The run, if it is being executed or replayed here."""
+        return self._drives.get(stream)
 
     # ------------------------------------------------------------------------------------------------ what is to go on
 
@@ -180,16 +198,22 @@ class Runner:
         for drive in list(self._drives.values()):
             if drive.shard is shard:
                 drive.start_over()
+        self.services.grace.call_off(shard.number)
 
     def decided(self, append: Append) -> None:
         """Acts on what a run's history has stored: its end, a signal, or a wake-up."""
         note, stream = append.run, append.stream
         assert note is not None
+        if self._stalls is not None:
+            self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
         self._resting.pop(stream, None)
         if note.phase == Phase.WAITING:
             self._rests(stream)
         events = {event.type: event for event in append.events}
         drive = self._drives.get(stream)
+        if Began.event_name in events and (append.expected or self._is_full):
+            # It will be read from the journal, although none of its steps can have begun.
+            self.services.note_alive(stream, self.region.shards[append.shard].tenure)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
             self.ends.superseded(stream)
         if (event := events.get(Ended.event_name)) is not None:

@@ -4,18 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final, NamedTuple
+from typing import Final
+
+from actorkit.workflow.time_limit import TimeLimit
 
 __all__ = ["Attempt", "current_attempt", "publisher", "under_key"]
 
 
-class Attempt(NamedTuple):
+class Attempt:
     """One attempt of a step."""
 
-    number: int
-    """Counts from 1, across restarts."""
-    take_back_parts: Callable[[], None]
-    """Drops the parts that this attempt has published."""
+    __slots__ = ("is_cancelled", "limit", "number", "run", "step", "take_back_parts")
+
+    def __init__(self, run: str, step: str, number: int, take_back_parts: Callable[[], None]) -> None:
+        self.run = run
+        self.step = step
+        self.number = number
+        """Counts from 1, across restarts."""
+        self.take_back_parts = take_back_parts
+        """Drops the parts that this attempt has published."""
+        self.limit: TimeLimit | None = None
+        self.is_cancelled = False
+        """True once nobody waits for its result. Threads read it."""
 
 
 current_attempt: Final[ContextVar[Attempt]] = ContextVar("actorkit_attempt")

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from actorkit._util.clock import Clock
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
@@ -14,11 +14,17 @@ from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
 from actorkit.workflow.dependencies import Dependencies
 from actorkit.workflow.ends import Ends
+from actorkit.workflow.grace import Grace
+from actorkit.workflow.parking import Parking
+from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.threads import StepThreads
 from actorkit.workflow.work import FunctionCall, Slot
 
 __all__ = ["DriveServices", "Slots"]
+
+_SEEN_ALIVE_MAX: Final = 50_000
+"""For further runs a replay costs one more commit."""
 
 
 class Slots:
@@ -56,6 +62,8 @@ class DriveServices:
     slots: dict[Slot, Slots]
     dependencies: Dependencies
     threads: StepThreads
+    grace: Grace
+    quarantine: Quarantine
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
     """Begins a function marked with ``@step``, of that name; a test may look on."""
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
@@ -65,5 +73,14 @@ class DriveServices:
     """Says whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]
     """Called with the stream of a run that is not in memory here any more."""
+    parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""
+    seen_alive: dict[str, int] = field(default_factory=dict[str, int])
+    """Runs that are about to be replayed although no crash has interrupted them, each with its shard's tenure."""
+
+    def note_alive(self, stream: str, tenure: int) -> None:
+        """Notes that the run's next replay counts no interruption, unless its shard has had another owner by then."""
+        if len(self.seen_alive) >= _SEEN_ALIVE_MAX:
+            self.seen_alive.clear()
+        self.seen_alive[stream] = tenure

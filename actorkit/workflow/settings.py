@@ -29,7 +29,19 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     against ``functions_max``."""
 
     stop_timeout_s: float = 10.0
-    """How long a stopping system waits for its running ``def`` steps, and then for each dependency to close."""
+    """The grace period of running steps when their node stops or hands off their shard. Results that arrive in time are
+    stored. The other steps are cancelled, and run again on the next node. Each dependency then gets as long to close.
+    """
+
+    open_timeout_s: float = 300.0
+    """How long a step with `timeout_s` waits for an injected dependency to open. This wait does not count against its
+    `timeout_s`. An `async` opening that takes longer is cancelled as soon as no step waits for it.
+    """
+
+    interruptions_max: int = 5
+    """A run is held when this many crashes or stalls of a node have interrupted one of its steps, the last one while no
+    other suspect step ran on that node. Clean stops and hand-offs do not count. At least 3.
+    """
 
     call_deadline_s: float = 10.0
     """How long a step waits for an entity's reply before it calls again with the same idempotency key."""
@@ -53,3 +65,9 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.threads_max < 1:
             raise ConfigurationError(f"WorkflowSettings.threads_max must be at least 1, not {self.threads_max}.")
+        if not self.open_timeout_s > 0:
+            raise ConfigurationError(f"WorkflowSettings.open_timeout_s must be positive, not {self.open_timeout_s}.")
+        if not self.interruptions_max >= 3:
+            raise ConfigurationError(
+                f"WorkflowSettings.interruptions_max must be at least 3, not {self.interruptions_max}."
+            )

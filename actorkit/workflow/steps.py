@@ -11,12 +11,14 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.dependencies import injected_parameters
 from actorkit.workflow.execution import current_execution
+from actorkit.workflow.failures import mark_permanent
+from actorkit.workflow.hooks import call_with_hooks, hooks
 from actorkit.workflow.parts import checked_channel, encode_part
-from actorkit.workflow.scope import publisher, under_key
+from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.threads import in_thread
-from actorkit.workflow.work import FunctionCall, Slot
+from actorkit.workflow.work import FunctionCall, Slot, check_limits
 
-__all__ = ["StepFunction", "publish", "step", "step_key", "visible_names"]
+__all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key", "visible_names"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -31,8 +33,7 @@ class StepFunction(Generic[P, R]):
             raise DeclarationError(
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)."
             )
-        if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
-            raise DeclarationError(f"{function.__qualname__} needs attempts of at least 1 and a positive timeout_s.")
+        check_limits(name or function.__name__, attempts, timeout_s)
         if timeout_s is not None and not is_async:
             raise DeclarationError(
                 f"{function.__qualname__} cannot have timeout_s, because a plain def runs in a thread, which cannot be "
@@ -52,7 +53,7 @@ class StepFunction(Generic[P, R]):
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
         if execution is None:
-            return await self._invoke(*args, **kwargs)
+            return await self._invoke(None, *args, **kwargs)
         signature = self.signature
         bound = signature.bind(args, kwargs)
         # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
@@ -66,20 +67,33 @@ class StepFunction(Generic[P, R]):
 
     def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
-        function = self._invoke if self._needs or self._slot == "thread" else self.function
+        function: Callable[..., Any] = self.function
+        if self._needs or self._slot == "thread":
+            function = partial(self._invoke, current_attempt.get())
         begun: Coroutine[Any, Any, R] = self.signature.taking_bound(function)(*bound)
         return begun
 
-    async def _invoke(self, /, *args: Any, **kwargs: Any) -> R:
-        """Calls the function, or its fake, with the dependencies that the caller has not passed."""
+    async def _invoke(self, attempt: Attempt | None, /, *args: Any, **kwargs: Any) -> R:
+        """Calls the function, or its fake, with the dependencies that the caller has not passed.
+
+        ``attempt`` is ``None`` in a direct call, also in one that another step makes.
+        """
         function: Callable[..., Any] = self.function
         if self._needs:
             needs = self._needs if function is self._declared else injected_parameters(function)
             given = inspect.signature(function).bind_partial(*args, **kwargs).arguments
-            kwargs |= {name: await each.get() for name, each in needs.items() if name not in given}
+            limit = None if attempt is None else attempt.limit
+            for name, each in needs.items():
+                if name not in given:
+                    if limit is not None:
+                        limit.wait_for(each.name)
+                    kwargs[name] = await each.get()
+            if limit is not None:
+                limit.start()
         if self._slot == "task" or inspect.iscoroutinefunction(function):
             return cast("R", await function(*args, **kwargs))
-        result = await in_thread(partial(function, *args, **kwargs))
+        call: Callable[[], Any] = partial(function, *args, **kwargs)
+        result = await in_thread(partial(call_with_hooks, attempt, call) if hooks and attempt is not None else call)
         # A plain decorator around an async function returns a coroutine.
         return cast("R", await result if inspect.iscoroutine(result) else result)
 
@@ -126,13 +140,13 @@ def step(
         async def charge_card(card: str, cents: int) -> str:
             return await payments.charge(card, cents, idempotency_key=step_key())
 
-    Raising `Rejected` ends the step without a retry. Any other exception is retried with exponential backoff, from 20
-    ms to 30 s. When the workflow stops waiting for the step, the current attempt is cancelled. Outside of a workflow,
-    the function is called directly.
+    Raising `Rejected` ends the step without a retry. `HoldRun` holds the run, as do actorkit's own errors that no retry
+    can cure. Any other exception is retried with exponential backoff, from 20 ms to 30 s. When the workflow stops
+    waiting for the step, the current attempt is cancelled. Outside of a workflow, the function is called directly.
 
     A plain `def` runs in the system's thread pool (`WorkflowSettings.threads_max`), and is awaited like any other step.
-    It cannot be interrupted: a cancellation waits until it returns, and it cannot have `timeout_s`. A parameter with
-    the default `inject(...)` receives a dependency, and is not stored.
+    It cannot be interrupted: a cancellation waits until it returns, and it cannot have `timeout_s`. It can poll
+    `step_cancelled()`. A parameter with the default `inject(...)` receives a dependency, and is not stored.
 
     Args:
         function: The function, when the decorator is used without parentheses. Its parameters and its result need
@@ -141,7 +155,8 @@ def step(
             rename the function.
         attempts: The maximum number of attempts, counted across restarts; unlimited by default. After the last one the
             step raises `StepFailed`, although an attempt may have taken effect.
-        timeout_s: The time limit for one attempt, in seconds. An attempt that times out has failed.
+        timeout_s: The time limit for one attempt, in seconds. An attempt that times out has failed, even if it
+            catches the cancellation and returns.
 
     Raises:
         DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
@@ -167,10 +182,22 @@ def step_key() -> str:
     return key()
 
 
+def step_cancelled() -> bool:
+    """Returns whether the current attempt has been cancelled. A step that works in a thread polls this to stop early.
+
+    An attempt is cancelled when its run is cancelled, terminated or held, when the workflow stops waiting for it, when
+    its `timeout_s` expires, and when it outlasts the grace period of a stopping node. Whatever a `def` step returns or
+    raises after that is discarded. Outside of a workflow's step, this returns `False`.
+    """
+    attempt = current_attempt.get(None)
+    return attempt is not None and attempt.is_cancelled
+
+
 def publish(part: object, *, channel: str = "") -> None:
     """Streams a chunk of output from a `@step` function, such as a token, a line or a progress figure.
 
-    Readers of `system.get(answer, "a-1").parts()` receive it at once. Outside of a workflow, this does nothing.
+    Readers of `system.get(answer, "a-1").parts()` receive it at once. In a workflow function it is `Run.publish`.
+    Outside of a workflow, this does nothing.
 
     Args:
         part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
@@ -185,7 +212,14 @@ def publish(part: object, *, channel: str = "") -> None:
     """
     say = publisher.get(None)
     if say is not None:
-        say(encode_part(part), checked_channel(channel))
+        try:
+            encoded, channel = encode_part(part), checked_channel(channel)
+        except (TypeError, ValueError) as error:
+            mark_permanent(error)
+            raise
+        say(encoded, channel)
+    elif (execution := current_execution()) is not None:
+        execution.publish(encode_part(part), checked_channel(channel))
 
 
 def visible_names(function: Callable[..., Any]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import structlog
 
 from actorkit._util.bare_loop import BareLoop
+from actorkit.workflow.django_connections import call_with_django
 from actorkit.workflow.scope import publisher
 
 __all__ = ["StepThreads", "in_thread", "step_threads"]
@@ -84,11 +85,11 @@ step_threads: Final[ContextVar[StepThreads]] = ContextVar("actorkit_step_threads
 
 async def in_thread(function: Callable[[], T]) -> T:
     """Calls ``function`` in the pool of the current step's system, or else in the event loop's default pool."""
-    threads = step_threads.get(None)
-    if threads is not None:
-        return await threads.run(function)
     if isinstance(asyncio.get_running_loop(), BareLoop):
         return _call(function)
+    threads = step_threads.get(None)
+    if threads is not None:
+        return await threads.run(partial(call_with_django, function))
     return await asyncio.to_thread(_call, function)
 
 

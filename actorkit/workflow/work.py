@@ -13,7 +13,7 @@ from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.outcomes import StepOutcome, stored_refusal
+from actorkit.workflow.outcomes import Request, StepOutcome, stored_refusal
 
 __all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work", "check_limits", "scopes"]
 
@@ -93,6 +93,7 @@ class Step(Generic[T]):
         "number",
         "outcome",
         "reply",
+        "request",
         "rests_on",
         "scopes",
         "settled",
@@ -117,6 +118,8 @@ class Step(Generic[T]):
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
         """Gives the digests that the arguments had under earlier defaults. A command's signature does that itself."""
+        self.request: Request | None = None
+        """What a closure or an agent's operation asks, beyond ``digest``."""
         self.work = work
         self.reply = reply
         """The encoding of its reply."""

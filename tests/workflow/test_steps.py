@@ -112,7 +112,7 @@ async def fallback(run: Run, limit_s: float) -> None:
 
 
 async def test_status_shows_the_step_its_attempt_and_its_last_error(actor_system):
-    system = await actor_system()
+    system = await actor_system(settings=settings(stop_timeout_s=0))
     await system.get(fallback, "r").start(1000)
 
     async def shown(after_s):

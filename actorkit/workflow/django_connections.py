@@ -1,0 +1,46 @@
+"""Closes Django's connections around steps, as Django does around a request, if the program uses Django."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, TypeVar
+
+import structlog
+
+__all__ = ["call_with_django", "recover_django"]
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("actorkit.workflow")
+
+
+def call_with_django(function: Callable[[], T]) -> T:
+    """Calls ``function`` in a thread that outlives it, and leaves no broken or expired connection in that thread."""
+    _close_old_connections()
+    try:
+        return function()
+    finally:
+        _close_old_connections()
+
+
+async def recover_django(error: Exception) -> None:
+    """After a database error in an ``async`` step, drops the broken connection in the thread of Django's async ORM."""
+    database_error = getattr(sys.modules.get("django.db"), "Error", None)
+    if database_error is not None and any(isinstance(each, database_error) for each in (error, error.__cause__)):
+        await import_module("asgiref.sync").sync_to_async(_close_old_connections)()
+
+
+def _close_old_connections() -> None:
+    # Another thread may be in the middle of importing Django.
+    close = getattr(sys.modules.get("django.db"), "close_old_connections", None)
+    if close is None or not import_module("django.conf").settings.configured:
+        return
+    try:
+        close()
+        caches: Any = getattr(sys.modules.get("django.core.cache"), "caches", None)
+        for cache in () if caches is None else caches.all(initialized_only=True):
+            cache.close()
+    except Exception as error:  # noqa: BLE001 - a step that has had its effect must not be repeated for this
+        _log.warning("workflow.django_not_closed", exc_info=error)

@@ -1,0 +1,96 @@
+"""Grace: keeps a shard on this node until its running steps have finished and their results are stored.
+
+A shard that is to leave, because it is handed off or the node stops, goes on serving calls, but its runs start no step
+function. When the grace period is over, the functions that still run are cancelled, which is not their failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from math import inf
+from typing import Final, Protocol
+
+import structlog
+
+__all__ = ["Grace", "RunSteps"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+_STORE_S: Final = 2.0
+"""How long a shard waits for the journal once no step runs any more."""
+_POLL_S: Final = 0.005
+_SHOWN_MAX: Final = 20
+
+
+class RunSteps(Protocol):
+    """The steps of one run."""
+
+    running: int
+    """The number of step functions that are under way."""
+    flushes: int
+    """The number of saves that the shard has to wait for."""
+
+    def flush(self) -> None:
+        """Stores the results of finished step functions, if there are any."""
+
+    def interrupt(self) -> list[str]:
+        """Cancels the running step functions, and returns their names."""
+        ...
+
+    def unpark(self) -> None:
+        """Starts the step functions that have waited because the shard was to leave."""
+
+
+@dataclass(slots=True)
+class _Departure:
+    until_s: float
+    running: list[RunSteps]
+    storing: list[RunSteps]
+    stored_by_s: float = inf
+
+
+class Grace:
+    """The runs of one node by shard, and the shards that are to leave."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, period_s: float) -> None:
+        self._loop = loop
+        self._period_s = period_s
+        self.runs: dict[int, dict[RunSteps, None]] = {}
+        """Each run enters itself here, and removes itself."""
+        self.leaving: dict[int, _Departure] = {}
+
+    def is_over(self, shard: int) -> bool:
+        """Begins the shard's grace period unless it has begun. True: the shard may leave."""
+        runs, now_s = self.runs.get(shard), self._loop.time()
+        if not runs:
+            return True
+        departure = self.leaving.get(shard)
+        if departure is None:
+            departure = self.leaving[shard] = _Departure(now_s + self._period_s, list(runs), list(runs))
+            for run in departure.storing:
+                run.flush()
+        running, storing = departure.running, departure.storing
+        while running and not (running[-1].running and running[-1] in runs):
+            running.pop()
+        if running and now_s < departure.until_s:
+            return False
+        if names := [name for run in running for name in run.interrupt()]:
+            hint = "They run again on the next node. Raise WorkflowSettings.stop_timeout_s to let them finish."
+            _log.warning("workflow.grace_over", steps=names[:_SHOWN_MAX], count=len(names), hint=hint)
+        running.clear()
+        departure.stored_by_s = min(departure.stored_by_s, now_s + _STORE_S)
+        while storing and not (storing[-1].flushes and storing[-1] in runs):
+            storing.pop()
+        return not storing or now_s >= departure.stored_by_s
+
+    def call_off(self, shard: int) -> None:
+        """Ends the grace period of a shard that stays after all, or has left."""
+        if self.leaving.pop(shard, None) is not None:
+            for run in list(self.runs.get(shard, ())):
+                run.unpark()
+
+    async def finish(self) -> None:
+        """Returns when all shards may leave."""
+        while [shard for shard in list(self.runs) if not self.is_over(shard)]:
+            await asyncio.sleep(_POLL_S)

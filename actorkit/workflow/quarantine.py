@@ -1,0 +1,82 @@
+"""Quarantine: finds out which of the steps that were running at several crashes of their node is the cause.
+
+Such *suspects* start one after the other, the most suspected first. Each has a turn, which ends with its attempt or
+when its share of the round is over. A crash counts double against the suspect whose turn it is, so that one goes first
+on the next node. Only a suspect that ran alone can be found guilty. Each further crash doubles the length of the round,
+so a step that takes long to kill its node is found too, and innocent steps wait only briefly for a quick one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from enum import IntEnum
+from heapq import heappop, heappush
+from typing import Final
+
+__all__ = ["Quarantine", "Standing"]
+
+_GATHER_S: Final = 1.0
+"""The time that a node gets to replay the other suspects, before the first one starts."""
+_ROUND_FIRST_S: Final = 10.0
+_DOUBLINGS_MAX: Final = 12
+
+
+class Standing(IntEnum):
+    """How an attempt runs, with the number of interruptions that are stored in advance for it."""
+
+    ALONE = 0
+    """Beside no suspect. The attempt is stored as running instead."""
+    PAST_TURN = 1
+    IN_TURN = 2
+
+
+class Quarantine:
+    """The suspects of one node. Each is a function that is told its standing: first to start, then when it changes."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._waiting: dict[object, Callable[[Standing], None]] = {}
+        self._queue: list[tuple[int, int, object]] = []
+        self._entered = 0
+        self._running: dict[object, Callable[[Standing], None]] = {}
+        self._in_turn: object = None
+        self._round_s = 0.0
+        self._round_size = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def enter(self, suspect: object, suspicion: int, tell: Callable[[Standing], None]) -> None:
+        """Queues a suspect. ``suspicion`` counts its interruptions since it became one."""
+        self._entered += 1
+        self._waiting[suspect] = tell
+        heappush(self._queue, (-suspicion, self._entered, suspect))
+        self._round_s = max(self._round_s, _ROUND_FIRST_S * 2 ** min(suspicion, _DOUBLINGS_MAX))
+        self._round_size += 1
+        if self._timer is None:
+            self._timer = self._loop.call_later(_GATHER_S, self._next_turn)
+
+    def leave(self, suspect: object) -> None:
+        """Removes a suspect whose attempt has ended, or will not start."""
+        self._waiting.pop(suspect, None)
+        self._running.pop(suspect, None)
+        if suspect is self._in_turn:
+            self._in_turn = None
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = self._loop.call_later(0, self._next_turn)
+
+    def _next_turn(self) -> None:
+        self._timer = None
+        if not self._waiting:
+            # The last suspect keeps its turn until another one comes.
+            self._queue, self._round_s, self._round_size = [], 0.0, 0
+            return
+        while (suspect := heappop(self._queue)[2]) not in self._waiting:
+            pass
+        previous, self._in_turn = self._running.get(self._in_turn), suspect
+        standing = Standing.IN_TURN if self._running else Standing.ALONE
+        tell = self._running[suspect] = self._waiting.pop(suspect)
+        self._timer = self._loop.call_later(self._round_s / self._round_size, self._next_turn)
+        if previous is not None:
+            previous(Standing.PAST_TURN)
+        tell(standing)

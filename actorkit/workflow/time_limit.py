@@ -1,0 +1,48 @@
+"""The time limit of one attempt of a step."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+__all__ = ["TimeLimit"]
+
+_CLEANUP_S: Final = 10.0
+"""An attempt that goes on for this long after its cancellation is cancelled again."""
+
+
+class TimeLimit:
+    """Calls ``cancel`` when the time is up. Unlike with ``asyncio.timeout``, the attempt cannot ignore that."""
+
+    def __init__(self, timeout_s: float, opening_s: float, cancel: Callable[[], object]) -> None:
+        self._timeout_s = timeout_s
+        self._opening_s = max(opening_s, timeout_s)
+        self._cancel = cancel
+        self._timer: asyncio.TimerHandle | None = None
+        self.exceeded = ""
+        """Says which limit was exceeded, once one is."""
+
+    def start(self) -> None:
+        """Gives the attempt its whole time."""
+        self._set(self._timeout_s, f"the attempt took longer than timeout_s={self._timeout_s:g}")
+
+    def wait_for(self, dependency: str) -> None:
+        """Gives a dependency the time to open. ``start`` must follow."""
+        why = f"the dependency {dependency} did not open within {self._opening_s:g} s (WorkflowSettings.open_timeout_s)"
+        self._set(self._opening_s, why)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _set(self, seconds: float, why: str) -> None:
+        self.stop()
+        if seconds < inf:
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._expire, why)
+
+    def _expire(self, why: str) -> None:
+        self.exceeded = why
+        self._set(_CLEANUP_S, why)
+        self._cancel()
