@@ -31,7 +31,7 @@ from actorkit.workflow.history import HANDLERS, RunHistory
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.parts import Channels, Tail
 from actorkit.workflow.quarantine import Quarantine
-from actorkit.workflow.records import Began, Ended, Phase, Rewound, Signalled, Superseded
+from actorkit.workflow.records import Began, Ended, Phase, Rewound, Superseded
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.texts import storable
@@ -231,8 +231,6 @@ class Runner:
             drive.start_over()
         else:
             drive.is_wanted = note.phase == Phase.RUNNING
-            if Signalled.event_name in events:
-                drive.signalled()
 
     def _rests(self, stream: str) -> None:
         """Notes a run that has begun to wait, and passivates the longest waiting one if there are too many."""
