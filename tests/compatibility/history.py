@@ -8,13 +8,24 @@ from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
+CLUSTER_RELEASES = ("7f5fd7a", "e6edec2")
+"""The releases whose nodes can share a cluster with the working tree."""
+
+
+def _git(commit, *arguments):
+    done = subprocess.run(["git", *arguments], cwd=PROJECT, capture_output=True, check=False)
+    assert done.returncode == 0, f"This test needs the commit {commit}: run `git fetch --unshallow`."
+    return done.stdout
+
+
+def released_file(commit, path):
+    """Returns the text of one file of a released commit."""
+    return _git(commit, "show", f"{commit}:{path}").decode()
 
 
 def unpack_release(commit, directory):
     """Writes the files of a released commit into ``directory``, and returns it."""
-    archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, capture_output=True, check=False)
-    assert archive.returncode == 0, f"This test needs the commit {commit}: run `git fetch --unshallow`."
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+    with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
         files.extractall(directory, filter="data")
     return directory
 

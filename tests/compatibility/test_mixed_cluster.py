@@ -1,10 +1,10 @@
-"""Nodes of 7f5fd7a and of the working tree in one cluster, through a rolling upgrade and a rollback under load."""
+"""Nodes of a release and of the working tree in one cluster, through a rolling upgrade and a rollback under load."""
 
 import os
 
 import pytest
 
-from tests.compatibility.history import unpack_release
+from tests.compatibility.history import CLUSTER_RELEASES, unpack_release
 from tests.processes.nodes import processes
 from tests.processes.test_rolling_upgrades import Cluster, everything_was_done_once
 
@@ -16,8 +16,9 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-async def test_no_call_fails_while_7f5fd7a_and_the_working_tree_share_a_cluster(tmp_path, engine, request):
-    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+@pytest.mark.parametrize("commit", CLUSTER_RELEASES)
+async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, commit, engine, request):
+    released = unpack_release(commit, tmp_path / commit)
     async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:
         if engine == "postgres":
             server = request.getfixturevalue("postgres")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import JOURNALS, PROJECT, unpack_data
+from tests.compatibility.history import CLUSTER_RELEASES, JOURNALS, PROJECT, unpack_data
 
 
 def run(commit, *arguments, **environment):
@@ -34,8 +34,15 @@ def test_pending_work_of_7f5fd7a_on_sqlite_is_finished(tmp_path, source):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_pending_work_of_7f5fd7a_on_postgres_is_finished(tmp_path, postgres):
-    dump = unpack_data("7f5fd7a", tmp_path) / "postgresql.sql"
+def test_pending_work_of_e6edec2_on_sqlite_is_finished(tmp_path):
+    assert "OK: " in run("e6edec2", "read.py", unpack_data("e6edec2", tmp_path), ONLY="sqlite")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("commit", CLUSTER_RELEASES)
+def test_pending_work_on_postgres_is_finished(tmp_path, postgres, commit):
+    dump = unpack_data(commit, tmp_path) / "postgresql.sql"
     psql = [postgres.programs / "psql", "-q", "-v", "ON_ERROR_STOP=1", "-f", dump, postgres.url]
     subprocess.run(psql, check=True, stdout=subprocess.DEVNULL)
-    assert "OK: " in run("7f5fd7a", "read.py", tmp_path, ONLY="postgresql", PG_URL=postgres.url)
+    assert "OK: " in run(commit, "read.py", tmp_path, ONLY="postgresql", PG_URL=postgres.url)

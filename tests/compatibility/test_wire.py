@@ -1,6 +1,6 @@
 """The messages between nodes are pinned to the wire protocol's version.
 
-When a message changes, raise the newest of ``PROTOCOL_VERSIONS`` (unless that version is not released yet) and run
+When a message changes, raise the newest of ``PROTOCOL_VERSIONS`` (unless it is not in ``RELEASED`` yet) and run
 ``python -m tests.compatibility.test_wire`` to record it. An older version stays supported only while messages gain
 fields at their end, with defaults. Send a new kind of message only to peers whose ``Peer.version`` knows it.
 """
@@ -9,13 +9,17 @@ import asyncio
 import json
 from pathlib import Path
 
+import pytest
 from msgspec import inspect
 
 from actorkit import ActorSystem, Member
 from actorkit.remoting import PROTOCOL_VERSIONS, handshake
+from tests.compatibility.history import released_file
 
 RECORDED = Path(__file__).parent / "wire"
 OLDEST, NEWEST = PROTOCOL_VERSIONS
+RELEASED = {"e6edec2": (1, 2)}
+"""The protocol versions that a release speaks."""
 
 
 def describe(info, found):
@@ -60,6 +64,14 @@ async def test_nodes_of_every_supported_version_understand_the_messages():
         for name, fields in recorded(version).items():
             assert now[name][: len(fields)] == fields, f"{name} of version {version}"
             assert all(added.endswith("= default") for added in now[name][len(fields) :]), name
+
+
+@pytest.mark.parametrize("commit", RELEASED)
+def test_the_record_of_a_released_protocol_version_never_changes(commit):
+    assert max(RELEASED[commit]) >= OLDEST
+    for version in RELEASED[commit]:
+        released = released_file(commit, f"tests/compatibility/wire/protocol-{version}.json")
+        assert recorded(version) == json.loads(released), __doc__
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Runs that 7f5fd7a starts and the working tree finishes, and the other way round."""
+"""Runs that a release starts and the working tree finishes, and the other way round."""
 
 import json
 import os
@@ -39,3 +39,12 @@ def test_7f5fd7a_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_
     assert play(PROJECT, tmp_path, "start") == [["child compensated", "first", "nag"], []]
     assert play(released, tmp_path, "signal") == [[], ["held", "done", "done"]]
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
+
+
+@pytest.mark.parametrize("starts", ["e6edec2", "the working tree"])
+def test_e6edec2_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, starts):
+    released = unpack_release("e6edec2", tmp_path / "e6edec2")
+    first, second = (released, PROJECT) if starts == "e6edec2" else (PROJECT, released)
+    assert play(first, tmp_path, "start") == [["child compensated", "first", "nag"], []]
+    assert play(second, tmp_path, "signal") == [[], ["refused", "done", "done"]]
+    assert play(first, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]

@@ -1,4 +1,4 @@
-"""A program that 7f5fd7a and the working tree both run: ``python two_releases.py JOURNAL start|signal|finish``."""
+"""A program that releases and the working tree all run: ``python two_releases.py JOURNAL start|signal|finish``."""
 
 import asyncio
 import json
