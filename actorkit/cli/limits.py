@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 
 import click
 import msgspec
@@ -47,7 +48,7 @@ def limits(name: str | None, key: str | None, limit: int, as_json: bool, journal
         if name is not None:
             _print_details(found[0])
         for status in found:
-            _print_held(status)
+            _print_notes(status)
 
     with_journal(journal, show)
 
@@ -67,20 +68,34 @@ def _print_details(status: LimitStatus) -> None:
         print_table(table)
     _print_permits("holder", status.holders, status.holding)
     _print_permits("waiter", status.waiters, status.waiting)
+    if status.expiries:
+        table = table_of("expired permit", "key", "granted", "expired")
+        for expiry in status.expiries:
+            table.add_row(expiry.run, expiry.key, _shown(expiry.granted), _shown(expiry.expired))
+        print_table(table)
 
 
 def _print_permits(title: str, permits: list[PermitStatus], count: int) -> None:
     if permits:
         table = table_of(title, "key", "priority", "since")
         for each in permits:
-            table.add_row(each.run, each.key, str(each.priority), f"{each.since:%Y-%m-%d %H:%M:%S}Z")
+            table.add_row(each.run, each.key, str(each.priority), _shown(each.since))
         print_table(table)
     if count > len(permits):
         click.echo(f"{count - len(permits):,} more {title}s are not shown. Raise --limit to see them.")
 
 
-def _print_held(status: LimitStatus) -> None:
+def _print_notes(status: LimitStatus) -> None:
     for each in status.holders:
         if each.phase == Phase.HELD:
-            note = f"{each.run} is held, and keeps its permit of {status.name} until it is fixed or terminated"
+            until = "it is fixed or terminated" if each.expires is None else f"it expires at {_shown(each.expires)}"
+            note = f"{each.run} is held, and keeps its permit of {status.name} until {until}"
             click.echo(printable(f"{note}: {each.why}"))
+    if status.expiries:
+        newest = status.expiries[0]
+        note = f"Expired permits of {status.name}: {status.expired:,}. The newest was that of {newest.run}"
+        click.echo(printable(f"{note}, at {_shown(newest.expired)}."))
+
+
+def _shown(time: datetime) -> str:
+    return f"{time:%Y-%m-%d %H:%M:%S}Z"

@@ -6,7 +6,17 @@ permits. ``tickets`` has the gate's state, and ``turns`` decides who is next. ``
 
 from actorkit.limits.debounce import Debounce
 from actorkit.limits.limit import Limit
-from actorkit.limits.listing import KeyStatus, LimitStatus, PermitStatus, list_limits, read_limit
+from actorkit.limits.listing import ExpiredPermit, KeyStatus, LimitStatus, PermitStatus, list_limits, read_limit
 from actorkit.limits.rules import Rule
 
-__all__ = ["Debounce", "KeyStatus", "Limit", "LimitStatus", "PermitStatus", "Rule", "list_limits", "read_limit"]
+__all__ = [
+    "Debounce",
+    "ExpiredPermit",
+    "KeyStatus",
+    "Limit",
+    "LimitStatus",
+    "PermitStatus",
+    "Rule",
+    "list_limits",
+    "read_limit",
+]

@@ -5,6 +5,9 @@ of rules does not change the steps of any run.
 
 ``enter`` and ``leave`` are idempotent by the ticket's id. A run that ends without ``leave``, for example by
 ``terminate``, sends ``run_ended``, because the gate observes every run that waits or holds a permit for over a second.
+
+A permit expires in two stages. The gate cancels its run, which stops its steps and returns the permit. If the run does
+not, as when it is held, the gate takes the permit back a little later.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
+from actorkit.call_context import context
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.limits.rules import DECLARED, Rules, gap_us, has_room, token_at_us
 from actorkit.limits.tickets import (
@@ -56,6 +60,11 @@ _POLL_MIN_US, _POLL_MAX_US = 10_000_000, 300_000_000
 _POLLED_MAX: Final = 20
 _LATE_MAX_US: Final = 50_000
 """At rates above 20 a second, a grant may be dated back this far. Otherwise late reminders would lower the rate."""
+_STOPPING_MAX_US: Final = 30_000_000
+"""The longest time that a cancelled run gets to return an expired permit."""
+_OUTAGE_US: Final = 60_000_000
+"""A reminder that is this late shows an outage, in which holders could not finish."""
+_STALLED_US: Final = 3_600_000_000
 _SWEEP_US: Final = 60_000_000
 _CHECKPOINT_EVENTS: Final = 1_000
 _LOADED_AT_ONCE: Final = 300
@@ -75,6 +84,7 @@ class Gate(
     __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
 
     _turns: Turns | None = None
+    _warned_us = 0
 
     @command
     def enter(self, id: int, seed: int, run: str, key: str, priority: int, rules: Rules) -> Answer:
@@ -128,7 +138,7 @@ class Gate(
 
     @command
     def wake(self) -> None:
-        """Grant the permits whose time has come, and observe the runs that have held theirs for a while."""
+        """Grant and expire the permits whose time has come, and observe the runs that have held theirs for a while."""
         state, now_us = self.state, self.context.now_us
         rules, turns = self._prepare()
         self.context.call.trace = NO_TRACE
@@ -142,7 +152,57 @@ class Gate(
             first = now_us // _POLL_MAX_US * _POLLED_MAX % max(len(state.holders), 1)
             for ticket in islice(state.holders.values(), first, first + _POLLED_MAX):
                 self._observe(ticket)
+        if rules.hold_us and state.wake_us and now_us - state.wake_us > _OUTAGE_US:
+            self.emit(WakeSet(state.wake_us, resumed_us=now_us))
+        self._expire(rules, turns)
+        self._warn_if_stalled()
         self._conclude(rules, turns, was_woken=True)
+
+    def _expire(self, rules: Rules, turns: Turns) -> None:
+        state, now_us = self.state, self.context.now_us
+        for id, at_us in list(islice(state.expiring.items(), _SENDS_AT_ONCE)):
+            if at_us + _stopping_us(rules) <= now_us:
+                self._release(state.holders[id], turns, expired_us=now_us)
+        due = list(takewhile(lambda each: each[0] <= now_us, islice(self._expiries(rules), _SENDS_AT_ONCE)))
+        for _, ticket in due:
+            self.context.log.warning(
+                "limit.permit_expired",
+                limit=self.entity_id,
+                run=ticket.run,
+                held_s=round((now_us - ticket.since_us) / 1e6),
+                action="The run is cancelled." if rules.expiry_cancels else "The run continues without a permit.",
+            )
+            if rules.expiry_cancels:
+                with context(reason=f"the permit of limit {self.entity_id} expired"):
+                    self._observe(ticket, cancel=True)
+            else:
+                self._release(ticket, turns, expired_us=now_us)
+        if due and rules.expiry_cancels:
+            self.emit(Observed((), tuple(ticket.id for _, ticket in due), now_us))
+
+    def _expiries(self, rules: Rules) -> Iterator[tuple[int, Ticket]]:
+        """The holders that have not expired, oldest first, each with the time at which it will."""
+        state = self.state
+        for ticket in state.holders.values() if rules.hold_us else ():
+            if ticket.id not in state.expiring:
+                yield state.expiry_us(ticket), ticket
+
+    def _warn_if_stalled(self) -> None:
+        """Log about once an hour that runs wait and no permit changes hands."""
+        state, now_us = self.state, self.context.now_us
+        if state.waiting and state.holders and now_us - self._warned_us >= _POLL_MAX_US:
+            since_us = max(next(reversed(state.holders.values())).since_us, next(iter(state.waiting.values())).since_us)
+            # The window of one poll keeps a gate that is passivated between its polls from logging each time.
+            if now_us - since_us >= _STALLED_US and now_us % _STALLED_US < _POLL_MAX_US:
+                self._warned_us = now_us
+                self.context.log.warning(
+                    "limit.stalled",
+                    limit=self.entity_id,
+                    waiting=len(state.waiting),
+                    holders=[ticket.run for ticket in islice(state.holders.values(), _POLLED_MAX)],
+                    hint="These runs have kept their permits for over an hour. If they are held, fix or terminate "
+                    "them, or give the limit hold_at_most=.",
+                )
 
     def _prepare(self, callers: Rules | None = None) -> tuple[Rules, Turns]:
         """Adopt this node's rules, and return them with the index."""
@@ -155,8 +215,8 @@ class Gate(
             self._turns = Turns(state, rules.each_key)
         return rules, self._turns
 
-    def _release(self, ticket: Ticket, turns: Turns) -> None:
-        self.emit(Released(ticket.id))
+    def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0) -> None:
+        self.emit(Released(ticket.id, expired_us))
         turns.removed(ticket)
 
     def _conclude(self, rules: Rules, turns: Turns, *, was_woken: bool = False) -> None:
@@ -170,7 +230,12 @@ class Gate(
                 times.append(again_us)
         if state.unobserved:
             times.append(state.holders[next(iter(state.unobserved))].since_us + _OBSERVE_AFTER_US)
-        wake_us = min(times, default=0)
+        # While permits are expiring, a reminder is near, and other commands need not search past those holders.
+        if rules.hold_us and (was_woken or not state.expiring):
+            times += (at_us for at_us, _ in islice(self._expiries(rules), 1))
+        if state.expiring:
+            times.append(next(iter(state.expiring.values())) + _stopping_us(rules))
+        wake_us = max(min(times), now_us) if times else 0
         if was_woken or (wake_us and not 0 < state.wake_us <= wake_us):
             self.emit(WakeSet(wake_us))
             if wake_us:
@@ -203,8 +268,8 @@ class Gate(
             self._send(ticket, "grant", f"{GATE_TYPE}/{self.entity_id}", ticket.seed, name, value)
         return now_us
 
-    def _observe(self, ticket: Ticket) -> None:
-        self._send(ticket, "observe", f"{GATE_TYPE}/{self.entity_id}", ticket.seed, 0, False)
+    def _observe(self, ticket: Ticket, *, cancel: bool = False) -> None:
+        self._send(ticket, "observe", f"{GATE_TYPE}/{self.entity_id}", ticket.seed, 0, cancel)
 
     def _send(self, ticket: Ticket, command: str, *arguments: object) -> None:
         self.send(Call(NOWHERE, PersistenceId.parse(ticket.run), HANDLERS[command], arguments))
@@ -217,11 +282,16 @@ class Gate(
             *(Loaded(waiting=each) for each in _batches(state.waiting.values())),
             *(Loaded(unobserved=each) for each in _batches(state.unobserved)),
             *(Loaded(keys=each) for each in _batches(state.keys.items())),
+            *(Loaded(expiring=each) for each in _batches(state.expiring.items())),
         ]
         self.emit(Unloaded(self.version))
         self.__checkpoint__()
         self.emit(*loaded)
         self._turns = None
+
+
+def _stopping_us(rules: Rules) -> int:
+    return min(rules.hold_us or _STOPPING_MAX_US, _STOPPING_MAX_US)
 
 
 def _batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:

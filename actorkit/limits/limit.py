@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from contextlib import AbstractAsyncContextManager
-from typing import Final
+from datetime import timedelta
+from typing import Final, Literal
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.permit import Permit
@@ -17,6 +18,7 @@ __all__ = ["Limit"]
 _NAME_MAX_CHARS: Final = 100
 _KEY_MAX_CHARS: Final = 256
 _PRIORITY_MAX: Final = 1_000_000
+_HOLD_MIN, _HOLD_MAX = timedelta(seconds=1), timedelta(days=3650)
 
 
 class Limit:
@@ -37,16 +39,29 @@ class Limit:
         name: Identifies the limit in the cluster: 1 to 100 printable characters.
         total: The rule for all keys together.
         each_key: The rule for each key by itself.
+        hold_at_most: A permit expires this long after its grant, from a second to ten years. Without it, a run that is
+            held or stuck keeps its permit.
+        on_expiry: What happens to a run whose permit expires: it is cancelled (``cancel``), or finishes its block
+            without a permit (``continue``).
 
     Raises:
-        ConfigurationError: The name is invalid, or there is no rule.
+        ConfigurationError: An argument is invalid, or there is no rule.
         DeclarationError: Another module declares this name with other rules.
     """
 
-    def __init__(self, name: str, *, total: Rule | None = None, each_key: Rule | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        total: Rule | None = None,
+        each_key: Rule | None = None,
+        hold_at_most: timedelta | None = None,
+        on_expiry: Literal["cancel", "continue"] = "cancel",
+    ) -> None:
         _check_declaration(name, total, each_key)
+        hold_us = _hold_us(name, hold_at_most, on_expiry)
         self._name = name
-        self._rules = Rules(total or Rule(), each_key or Rule())
+        self._rules = Rules(total or Rule(), each_key or Rule(), hold_us, on_expiry == "cancel")
         frame = inspect.currentframe()
         module = "" if frame is None or frame.f_back is None else str(frame.f_back.f_globals.get("__name__"))
         rules, other = DECLARED.get(name, (self._rules, module))
@@ -96,6 +111,19 @@ def _check_declaration(name: object, total: object, each_key: object) -> None:
         )
     if (total is None and each_key is None) or not all(isinstance(each, Rule | None) for each in (total, each_key)):
         raise ConfigurationError(f"Limit {name!r} needs a rule. Pass total=Rule(...), each_key=Rule(...), or both.")
+
+
+def _hold_us(name: str, hold: object, on_expiry: object) -> int:
+    if on_expiry not in ("cancel", "continue"):
+        raise ConfigurationError(f"Limit {name!r} has on_expiry={on_expiry!r}. Use 'cancel' or 'continue'.")
+    if hold is None and on_expiry == "cancel":
+        return 0
+    if not isinstance(hold, timedelta) or not _HOLD_MIN <= hold <= _HOLD_MAX:
+        raise ConfigurationError(
+            f"Limit {name!r} has hold_at_most={hold!r}. For permits that expire, give a timedelta from one second to "
+            "ten years."
+        )
+    return hold // timedelta(microseconds=1)
 
 
 def _check_request(name: str, key: object, priority: object) -> None:

@@ -18,7 +18,7 @@ from actorkit.limits.tickets import GATE_TYPE, Ticket
 from actorkit.workflow.history import Phase, RunHistory
 from actorkit.workflow.stored import stored_state
 
-__all__ = ["KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
+__all__ = ["ExpiredPermit", "KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
 
 _READS_AT_ONCE: Final = 32
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -34,9 +34,21 @@ class PermitStatus(msgspec.Struct, frozen=True):
     since: datetime
     """The time of the grant, or of the request if the run is waiting."""
     phase: str = ""
-    """The phase of a run that holds a permit. A ``held`` run keeps its permit until it is fixed or terminated."""
+    """The phase of a run that holds a permit. A ``held`` run keeps it until it expires, or the run ends."""
     why: str = ""
     """Why that run is held."""
+    expires: datetime | None = None
+    """The time at which the permit expires or has expired, if the limit has ``hold_at_most``."""
+
+
+class ExpiredPermit(msgspec.Struct, frozen=True):
+    """A permit that a run held for longer than ``hold_at_most``."""
+
+    run: str
+    """The run, as ``workflow/id``."""
+    key: str
+    granted: datetime
+    expired: datetime
 
 
 class KeyStatus(msgspec.Struct, frozen=True):
@@ -61,6 +73,11 @@ class LimitStatus(msgspec.Struct, frozen=True):
     """By priority, then the longest waiting first. Keys take turns, so grants may come in another order."""
     keys: list[KeyStatus]
     """The busiest first."""
+    hold_at_most: timedelta | None = None
+    expired: int = 0
+    """The number of permits of all keys that have ever expired."""
+    expiries: list[ExpiredPermit] = []
+    """The newest first, out of the last 20."""
 
 
 async def list_limits(store: Store, *, limit: int = 20) -> AsyncIterator[LimitStatus]:
@@ -83,8 +100,14 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         limit: The most entries in each list.
     """
     state = await stored_state(store, Gate, str(PersistenceId.checked(GATE_TYPE, name)))
-    if state.rules is None:
+    if (rules := state.rules) is None:
         return None
+
+    async def holder(ticket: Ticket) -> PermitStatus:
+        run = await stored_state(store, RunHistory, ticket.run)
+        expires_us = state.expiring.get(ticket.id) or state.expiry_us(ticket)
+        why = run.why if run.phase == Phase.HELD else ""
+        return _status(ticket, run.phase, why, _time(expires_us) if expires_us else None)
 
     def chosen(tickets: Iterable[Ticket]) -> list[Ticket]:
         return [ticket for ticket in tickets if key in (None, ticket.key)]
@@ -92,7 +115,7 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
     holding, waiting = chosen(state.holders.values()), chosen(state.waiting.values())
     shown, holders = holding[: max(limit, 0)], list[PermitStatus]()
     for first in range(0, len(shown), _READS_AT_ONCE):
-        holders += await asyncio.gather(*(_holder(store, each) for each in shown[first : first + _READS_AT_ONCE]))
+        holders += await asyncio.gather(*(holder(each) for each in shown[first : first + _READS_AT_ONCE]))
     used = (
         KeyStatus(each, used.holding, used.waiting)
         for each, used in state.keys.items()
@@ -100,15 +123,29 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
     )
     keys = nsmallest(limit, used, key=lambda each: (-each.holding - each.waiting, each.key))
     waiters = [_status(ticket) for ticket in nsmallest(limit, waiting)]
-    rules = state.rules
-    return LimitStatus(name, rules.total, rules.each_key, len(holding), len(waiting), holders, waiters, keys)
+    expiries = [
+        ExpiredPermit(ticket.run, ticket.key, _time(ticket.since_us), _time(at_us))
+        for ticket, at_us in reversed(state.expiries)
+        if key in (None, ticket.key)
+    ]
+    return LimitStatus(
+        name,
+        rules.total,
+        rules.each_key,
+        len(holding),
+        len(waiting),
+        holders,
+        waiters,
+        keys,
+        hold_at_most=timedelta(microseconds=rules.hold_us) or None,
+        expired=state.expired,
+        expiries=expiries[: max(limit, 0)],
+    )
 
 
-async def _holder(store: Store, ticket: Ticket) -> PermitStatus:
-    run = await stored_state(store, RunHistory, ticket.run)
-    return _status(ticket, run.phase, run.why if run.phase == Phase.HELD else "")
+def _status(ticket: Ticket, phase: str = "", why: str = "", expires: datetime | None = None) -> PermitStatus:
+    return PermitStatus(ticket.run, ticket.key, -ticket.rank, _time(ticket.since_us), phase, why, expires)
 
 
-def _status(ticket: Ticket, phase: str = "", why: str = "") -> PermitStatus:
-    since = _EPOCH + timedelta(microseconds=ticket.since_us)
-    return PermitStatus(ticket.run, ticket.key, -ticket.rank, since, phase, why)
+def _time(at_us: int) -> datetime:
+    return _EPOCH + timedelta(microseconds=at_us)

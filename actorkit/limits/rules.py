@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.events import added
 
 __all__ = ["DECLARED", "Rule", "Rules"]
 
@@ -58,6 +59,10 @@ class Rules(msgspec.Struct, frozen=True):
 
     total: Rule = Rule()
     each_key: Rule = Rule()
+    hold_us: int = added(default=0)
+    """The longest time for which a permit is held; 0: there is none."""
+    expiry_cancels: bool = added(default=True)
+    """Whether a run is cancelled when its permit expires."""
 
 
 DECLARED: Final[dict[str, tuple[Rules, str]]] = {}

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from actorkit.limits.rules import Rules, after_grant_us, rescaled_us
-from actorkit.persistence.events import Event, field
+from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 
 __all__ = [
@@ -29,6 +29,7 @@ __all__ = [
 ]
 
 GATE_TYPE: Final = "actorkit.limit"
+_EXPIRIES_KEPT: Final = 20
 
 
 def signal_name(limit: str) -> str:
@@ -61,6 +62,9 @@ class KeyState(msgspec.Struct, array_like=True, gc=False):
     full_us: int = 0
 
 
+# Expiry adds fields and no event classes, so that a node of 0.2.0 can still read the gate.
+
+
 class Configured(Event):
     rules: Rules
     at_us: int
@@ -87,16 +91,23 @@ class Released(Event):
     """A ticket was returned, with or without its permit."""
 
     id: int
+    expired_us: int = added(default=0)
+    """The time at which the gate took an expired permit back; 0 if the run returned it."""
 
 
 class Observed(Event):
     """The runs of these holders were asked to report their end."""
 
     ids: tuple[int, ...]
+    cancelled: tuple[int, ...] = added(default=())
+    """Holders whose permit has expired, and whose runs were asked to cancel at ``at_us``."""
+    at_us: int = added(default=0)
 
 
 class WakeSet(Event):
     at_us: int
+    resumed_us: int = added(default=0)
+    """The end of an outage that the gate has just noticed."""
 
 
 class Swept(Event):
@@ -116,6 +127,7 @@ class Loaded(Event):
     waiting: tuple[Ticket, ...] = ()
     unobserved: tuple[int, ...] = ()
     keys: tuple[tuple[str, KeyState], ...] = ()
+    expiring: tuple[tuple[int, int], ...] = added(default=())
 
 
 class GateState(State):
@@ -132,10 +144,22 @@ class GateState(State):
     wake_us: int = 0
     swept_us: int = 0
     unloaded_at: int = 0
+    expiring: dict[int, int] = field(default_factory=dict[int, int])
+    """The holders whose runs are being cancelled, each with the time at which its permit expired, oldest first."""
+    expiries: list[tuple[Ticket, int]] = field(default_factory=list[tuple[Ticket, int]])
+    """The newest expired permits with the times of their expiry, oldest first."""
+    expired: int = 0
+    resumed_us: int = 0
+    """No holding time counts from before this."""
 
     @property
     def size(self) -> int:
         return max(len(self.holders) + len(self.waiting), len(self.keys))
+
+    def expiry_us(self, holder: Ticket) -> int:
+        """The time at which a permit expires; 0 if it does not."""
+        hold_us = 0 if self.rules is None else self.rules.hold_us
+        return hold_us and max(holder.since_us, self.resumed_us) + hold_us
 
     @applies(Configured)
     def configure(self, event: Configured) -> None:
@@ -170,6 +194,8 @@ class GateState(State):
         if (ticket := self.holders.pop(event.id, None)) is not None:
             self.keys[ticket.key].holding -= 1
             self.unobserved.pop(event.id, None)
+            if self.expiring.pop(event.id, None) is None and event.expired_us:
+                self._note_expiry(ticket, event.expired_us)
         else:
             ticket = self.waiting.pop(event.id)
             self.keys[ticket.key].waiting -= 1
@@ -181,10 +207,13 @@ class GateState(State):
     def observe(self, event: Observed) -> None:
         for id in event.ids:
             del self.unobserved[id]
+        for id in event.cancelled:
+            self.expiring[id] = event.at_us
+            self._note_expiry(self.holders[id], event.at_us)
 
     @applies(WakeSet)
     def set_wake(self, event: WakeSet) -> None:
-        self.wake_us = event.at_us
+        self.wake_us, self.resumed_us = event.at_us, event.resumed_us or self.resumed_us
 
     @applies(Swept)
     def sweep(self, event: Swept) -> None:
@@ -193,7 +222,7 @@ class GateState(State):
 
     @applies(Unloaded)
     def unload(self, event: Unloaded) -> None:
-        self.holders, self.waiting, self.unobserved, self.keys = {}, {}, {}, {}
+        self.holders, self.waiting, self.unobserved, self.keys, self.expiring = {}, {}, {}, {}, {}
         self.unloaded_at = event.version
 
     @applies(Loaded)
@@ -202,6 +231,11 @@ class GateState(State):
         self.waiting.update((ticket.id, ticket) for ticket in event.waiting)
         self.unobserved.update(dict.fromkeys(event.unobserved))
         self.keys.update(event.keys)
+        self.expiring.update(event.expiring)
+
+    def _note_expiry(self, ticket: Ticket, at_us: int) -> None:
+        self.expiries = [*self.expiries[1 - _EXPIRIES_KEPT :], (ticket, at_us)]
+        self.expired += 1
 
     def _key(self, name: str) -> KeyState:
         key = self.keys.get(name)

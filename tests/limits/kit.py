@@ -13,9 +13,9 @@ from actorkit.testing.simulation.faults import swarm
 NAME = "lim-gpu"
 
 
-def declare(total=None, each_key=None):
+def declare(total=None, each_key=None, **expiry):
     """Declares the limit again, as a new release would."""
-    return Limit(NAME, total=total, each_key=each_key)
+    return Limit(NAME, total=total, each_key=each_key, **expiry)
 
 
 gpu = declare(Rule(at_once=1))

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from itertools import count
 from math import inf
@@ -27,7 +28,7 @@ from actorkit import (
 )
 from actorkit.limits import gate, read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
-from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use  # noqa: F401
+from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.tiers import slow_after
 from tests.workflow.kit import restarted
 
@@ -38,6 +39,10 @@ class Request:
     key: str
     priority: int
     arrival: int
+    is_held: bool = False
+    ends_at: float = inf
+    """The time at which its permit expires, or is taken back after that."""
+    has_expired: bool = False
 
 
 class Bucket:
@@ -54,8 +59,9 @@ class Bucket:
 
 
 class Model:
-    def __init__(self, total, each_key):
-        self.total, self.each_key = total, each_key
+    def __init__(self, total, each_key, hold_s, on_expiry):
+        self.total, self.each_key, self.hold_s, self.on_expiry = total, each_key, hold_s, on_expiry
+        self.expired = []
         self.holders, self.waiting, self.served, self.counter = [], [], {}, count()
         self.buckets = {None: Bucket(total), **{key: Bucket(each_key) for key in "abc"}}
         self.now = 0.0
@@ -70,18 +76,38 @@ class Model:
         return [each for each in self.holders if each.key == key]
 
     def advance(self, until):
-        while (at := min(map(self.allowed_at, self.waiting), default=inf)) <= until:
-            self.now = at
-            request = min(
-                (each for each in self.waiting if self.allowed_at(each) <= at + 1e-5),
-                key=lambda each: (-each.priority, max(each.arrival, self.served.get(each.key, 0)), each.arrival),
-            )
-            self.waiting.remove(request)
-            self.holders.append(request)
-            self.served[request.key] = next(self.counter)
-            self.buckets[None].take(at)
-            self.buckets[request.key].take(at)
-        self.now = until
+        while True:
+            request = min(self.holders, key=lambda each: each.ends_at, default=None)
+            expires_at = max(self.now, request.ends_at) if request else inf
+            if min(map(self.allowed_at, self.waiting), default=inf) <= min(expires_at, until):
+                self.grant()
+            elif expires_at <= until:
+                self.now = expires_at
+                self.expire(request)
+            else:
+                self.now = until
+                return
+
+    def expire(self, request):
+        if not request.has_expired:
+            self.expired.append(request)
+        if request.is_held and self.on_expiry == "cancel" and not request.has_expired:
+            request.has_expired, request.ends_at = True, self.now + min(self.hold_s, 30)
+        else:
+            self.holders.remove(request)
+
+    def grant(self):
+        at = self.now = min(map(self.allowed_at, self.waiting))
+        request = min(
+            (each for each in self.waiting if self.allowed_at(each) <= at + 1e-5),
+            key=lambda each: (-each.priority, max(each.arrival, self.served.get(each.key, 0)), each.arrival),
+        )
+        self.waiting.remove(request)
+        self.holders.append(request)
+        request.ends_at = at + self.hold_s
+        self.served[request.key] = next(self.counter)
+        self.buckets[None].take(at)
+        self.buckets[request.key].take(at)
 
     def add(self, run, key, priority):
         self.waiting.append(Request(run, key, priority, next(self.counter)))
@@ -99,7 +125,10 @@ inside = set()
 async def lim_modelled(run: Run, key: str, priority: int) -> None:
     async with gpu(run, key=key, priority=priority):
         inside.add(run.id)
-        if await run.wait(bool):
+        goes_again = await run.wait(bool)
+        if run.id in usage.broken:
+            raise KeyError(run.id)
+        if goes_again:
             run.again(lim_modelled, key, priority)
 
 
@@ -110,16 +139,22 @@ def rules(gap_s):
 
 
 REQUESTS = st.tuples(st.sampled_from("abc"), st.sampled_from([0, 0, 0, 1, -1]))
-KINDS = ["start"] * 5 + ["finish", "finish", "again", "cancel", "terminate", "replace", "wait", "restart"]
+KINDS = ["start"] * 5 + ["finish", "finish", "again", "cancel", "terminate", "replace", "wait", "restart", "break"]
+EXPIRIES = st.just((inf, "cancel")) | st.tuples(
+    st.sampled_from([7.314159, 41.271828]), st.sampled_from(["cancel", "continue"])
+)
 OPERATIONS = st.lists(st.tuples(st.sampled_from(KINDS), st.integers(0, 30), REQUESTS), min_size=15, max_size=40)
 
 
-async def compare(actor_system, total, each_key, operations):
-    declare(total, each_key)
+async def compare(actor_system, total, each_key, expiry, operations):
+    hold_s, on_expiry = expiry
+    declare(total, each_key, hold_at_most=None if hold_s == inf else timedelta(seconds=hold_s), on_expiry=on_expiry)
     inside.clear()
-    system, model, time = await actor_system(), Model(total, each_key), asyncio.get_running_loop().time
+    usage.broken.clear()
+    system, model, time = await actor_system(), Model(total, each_key, *expiry), asyncio.get_running_loop().time
     for number, (kind, pick, request) in enumerate(operations):
-        candidates = model.holders if kind in ("finish", "again") else model.holders + model.waiting
+        candidates = model.holders if kind in ("finish", "again", "break") else model.holders + model.waiting
+        candidates = [each for each in candidates if kind == "terminate" or not each.is_held]
         if kind == "start":
             await system.get(lim_modelled, str(number)).start(*request)
             model.add(str(number), *request)
@@ -128,6 +163,11 @@ async def compare(actor_system, total, each_key, operations):
         elif kind == "restart":
             system = await restarted(actor_system, system, down_s=pick)
             model.now = time()
+        elif candidates and kind == "break":
+            chosen = candidates[pick % len(candidates)]
+            chosen.is_held = True
+            usage.broken.add(chosen.run)
+            await system.get(lim_modelled, chosen.run).signal(False)
         elif candidates:
             chosen = candidates[pick % len(candidates)]
             run = system.get(lim_modelled, chosen.run)
@@ -151,19 +191,24 @@ async def compare(actor_system, total, each_key, operations):
             assert {each.run.partition("/")[2] for each in listed or ()} == {each.run for each in expected}
         # A replay enters the block of a run again, so `inside` may have more.
         assert inside >= {each.run for each in model.holders}
+        assert (status.expired if status else 0) == len(model.expired)
+    for each in model.expired:
+        if not each.is_held:
+            phase = (await system.get(lim_modelled, each.run).status()).phase
+            assert phase == ("refused" if on_expiry == "cancel" else "waiting")
 
 
-def check_model(total, each_key, operations):
+def check_model(total, each_key, expiry, operations):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(gate, "_CHECKPOINT_EVENTS", 5)
         systems = ActorSystems()
-        systems.run(compare(systems, total, each_key, operations))
+        systems.run(compare(systems, total, each_key, expiry, operations))
 
 
 @pytest.mark.parametrize("examples", [6, pytest.param(500, marks=pytest.mark.long)])
 def test_grants_are_those_of_the_model(examples):
     # The odd gaps keep grants from falling on the times of operations.
-    test = given(rules(10.123457), rules(23.571913), OPERATIONS)(check_model)
+    test = given(rules(10.123457), rules(23.571913), EXPIRIES, OPERATIONS)(check_model)
     settings(max_examples=examples, deadline=None)(test)()
 
 
