@@ -65,9 +65,8 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
         run_id = state.run_id or f"{self.entity_id.partition('/')[2]}~{self.context.new_id()[:16]}"
         first_us = state.first_us or now_us
         due_us = now_us + quiet_us if at_most_us is None else min(now_us + quiet_us, first_us + at_most_us)
-        # A reminder that comes too early sets the next one, so most calls need not move it.
-        if not state.run_id or due_us < state.due_us:
-            self._remind(due_us)
+        # The reminder carries this caller's context to the run, so it is replaced even if its time stays.
+        self._remind(due_us)
         self.emit(Poked(run_id, arguments, first_us, due_us))
         checkpoint_if_due(self)
         return run_id

@@ -5,7 +5,19 @@ from datetime import timedelta
 
 import pytest
 
-from actorkit import Debounce, Event, PersistentActor, Run, State, applies, command, step, workflow
+from actorkit import (
+    Debounce,
+    Event,
+    PersistentActor,
+    Run,
+    State,
+    applies,
+    command,
+    context,
+    current_context,
+    step,
+    workflow,
+)
 from actorkit.errors import ConfigurationError, InvalidId
 from tests.workflow.kit import restarted
 
@@ -40,6 +52,24 @@ async def test_a_burst_starts_one_run_with_the_last_arguments(actor_system):
     await asyncio.sleep(60)
     assert ran == [("c", 9), ("other", 11)]
     assert [await system.get(deb_index, id).result() for id in ids] == ["c"]
+
+
+@workflow
+async def deb_user(run: Run, user: str) -> bool:
+    return current_context().get("user", "") == user
+
+
+@pytest.mark.parametrize("gap_s", [0, 1, 1.5, 3])
+async def test_the_run_has_the_context_of_the_call_whose_arguments_it_has(actor_system, gap_s):
+    system, ids = await actor_system(), set()
+    debounce = Debounce(deb_user, quiet=timedelta(seconds=3), at_most=timedelta(seconds=3))
+    for user in ("ann", "bob", "cy", "", "dee", "ed", ""):
+        with context(user=user or None):
+            ids.add(await debounce(system, "k", user))
+        await asyncio.sleep(gap_s)
+    system = await restarted(actor_system, system)
+    await asyncio.sleep(10)
+    assert {await system.get(deb_user, id).result() for id in ids} == {True}
 
 
 async def test_steady_calls_start_a_run_every_at_most(actor_system):
