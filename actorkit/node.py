@@ -62,6 +62,7 @@ from actorkit.workflow.listening import Listening
 from actorkit.workflow.listing import RunListing
 from actorkit.workflow.retention import Retention
 from actorkit.workflow.runner import Runner
+from actorkit.workflow.versions import Versions
 
 if TYPE_CHECKING:
     from actorkit.schedules.cron import SchedulePlan
@@ -129,8 +130,9 @@ class ActorSystem:
         entities: Entity classes whose published values must be available from the start. Needed only for a class that
             is defined after the start, or that shares its name with another.
         dependencies: Overrides for the dependencies of steps in this system, such as `[http.override(client)]`.
-        schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. They apply
-            once all nodes that declare schedules agree. `{}` removes all declared schedules; `None` leaves them alone.
+        schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. A schedule
+            runs while a node declares it, and changes once the nodes that declare it agree. `{}` removes the schedules
+            that no other node declares; `None` leaves them alone.
         owns: Pass `False` for a member that makes calls and keeps the read model, but owns no shards.
         client: Pass `True` for a lighter member, such as a web worker. It owns no shards, keeps no read model, and
             does not connect to other clients.
@@ -406,6 +408,8 @@ class ActorSystem:
             fatal=self._fail,
             counters=self.counters,
             live_run=self.runner.live_run,
+            run_version=Versions(self.clustering.cluster, declared_types(self._entities).values()).of_new_run,
+            members=lambda: self.clustering.cluster.members,
             forms=forms,
             features=features,
         )

@@ -1,7 +1,8 @@
 """Schedules start workflow runs at the times of a cron expression.
 
-``cron`` computes the ticks, ``schedule`` is the entity that starts the runs, ``declared`` applies the schedules that a
-program passes to ``ActorSystem``, and ``listing`` reads schedules from the journal.
+``dialects`` reads cron lines, ``cron`` computes the ticks, and ``schedule`` is the entity that starts the runs.
+``declared`` applies the schedules that a program passes to ``ActorSystem``, by the rules in ``agreement``. ``listing``
+reads schedules from the journal.
 """
 
 from actorkit.schedules.cron import Cron, SchedulePlan

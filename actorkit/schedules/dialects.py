@@ -95,7 +95,7 @@ def _unquoted(line: str) -> str:
 def _shown(line: str) -> str:
     """The beginning of a line, without its command, which may contain a secret."""
     words = line.split()
-    count = _count_fields(words)
+    count = _count_fields([re.sub(r"^(cron|rate|at)\(", "0", word) for word in words])
     count = count if count >= 5 else 2 if line.startswith(EVERY) else 1 if line.startswith("@") else 5
     count = next((n for n, word in enumerate(words[:count]) if "=" in word), count)
     return " ".join(words[:count])[:_SHOWN_MAX_CHARS] + (" ..." if words[count:] else "")
@@ -160,7 +160,8 @@ def _from_fields(words: list[str], *, is_aws: bool) -> str:
         raise _Unreadable(f"It has {len(fields)} fields. {_ORDER}")
     has_mark, year = "?" in fields, "*"
     # Where our six fields have the hour and the month, AWS has the days.
-    is_aws = is_aws or (len(fields) == 6 and "?" in (fields[2], fields[4]))
+    if len(fields) == 6 and has_mark:
+        is_aws = "?" in (fields[2], fields[4])
     counts_from_one = len(fields) > 5 and (is_aws or (len(fields) == 7 and has_mark))
     is_foreign = has_mark or is_aws or len(fields) == 7
     if len(fields) == 7 or (len(fields) == 6 and (is_aws or re.match(r"[0-9]{4}", fields[-1]))):
@@ -192,7 +193,7 @@ def _from_quartz(fields: list[str], *, counts_from_one: bool) -> list[str]:
         return [*rest, _weekdays(weekday, sunday=1)]
     readings = [
         f"{_checked([*rest, named])!r} if Sunday is {sunday}, as in {systems}"
-        for sunday, systems in ((1, "Quartz and AWS"), (0, "Unix and Kubernetes"))
+        for sunday, systems in ((1, "Quartz and AWS"), (0, "Unix" if "*" in weekday else "Unix and Spring"))
         if (named := _weekdays(weekday, sunday=sunday, may_fail=True))
     ]
     if not readings:

@@ -7,7 +7,7 @@ after the tick. So each tick starts one run, whichever nodes fail.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId
@@ -15,7 +15,8 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
-from actorkit.schedules.cron import SchedulePlan, newest_ticks, ticks_after, with_tick
+from actorkit.schedules.agreement import is_in_force
+from actorkit.schedules.cron import SchedulePlan, first_tick_from, is_tick, newest_ticks, ticks_after, with_tick
 from actorkit.schedules.timetable import (
     DECLARED,
     Blocked,
@@ -35,6 +36,9 @@ from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.names import start_call, workflow_named
 from actorkit.workflow.texts import storable
 
+if TYPE_CHECKING:
+    from actorkit.persistence.entity import Entity
+
 __all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
 
 SCHEDULE_TYPE: Final = "actorkit.schedule"
@@ -47,6 +51,8 @@ _TRIGGERS_MAX: Final = 100
 _STARTS_AT_ONCE: Final = 50
 _RETRY_MIN, _RETRY_MAX = timedelta(seconds=5), timedelta(minutes=10)
 _DELETE_AFTER: Final = timedelta(hours=1)
+_SUSPENDED_MAX: Final = timedelta(days=7)
+_UNDECLARED: Final = "no running node declares this plan, so its ticks wait"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -120,7 +126,7 @@ class Schedule(
             )
         if state.triggered_at is not None:
             at = max(at, state.triggered_at + timedelta(microseconds=1))
-        self.emit(Triggered(at))
+        self.emit(Triggered(at, self.context.call.trace))
         self._start_waiting()
         checkpoint_if_due(self)
         return Tick(at, is_manual=True).run_id(self.entity_id)
@@ -133,9 +139,27 @@ class Schedule(
     # The remaining commands are internal.
 
     @command
-    def declare(self, plan: SchedulePlan | None) -> None:
-        """Internal: applies a declaration."""
-        self._set(plan)
+    def declare(self, plan: SchedulePlan | None, may_return: bool = False, is_interval: bool = False) -> None:
+        """Internal: applies a declaration.
+
+        ``may_return``: the schedule's service may only be down. ``is_interval`` makes the message wait while this
+        entity is on a node of 0.2.0, which would reject the plan.
+        """
+        state = self.state
+        if plan is None and may_return:
+            self._suspend()
+        elif plan is None:
+            self._set(None)
+        elif state.plan is None or state.plan.digest != plan.digest:
+            # The new plan also decides about the time in which ticks were overdue.
+            is_overdue = state.due is not None and state.due <= self.context.now
+            try:
+                due = first_tick_from(plan, state.due) if state.due and is_overdue else self._next_tick(plan)
+            except ConfigurationError as error:
+                raise Rejected(str(error)) from error
+            self._skip([tick for tick in self._waiting_ticks() if not is_tick(plan, tick)], "the plan has changed")
+            self.emit(Planned(plan, None if state.paused else due))
+            self._go_on()
 
     @command
     def tick(self) -> None:
@@ -143,10 +167,7 @@ class Schedule(
         # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
         self.context.call.trace = NO_TRACE
         if self.state.plan is not None:
-            self._collect_ticks()
-            self._start_waiting()
-            self._remind_of_tick()
-            checkpoint_if_due(self)
+            self._go_on()
         elif not delete_if_possible(self):
             self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
@@ -186,9 +207,38 @@ class Schedule(
             # A tick that came due under the old plan is not lost. It starts with the new arguments.
             self._collect_ticks()
             self.emit(Planned(plan, None if self.state.paused else due))
+            self._go_on()
+
+    def _go_on(self) -> None:
+        if not self._awaits_declaration():
+            self._collect_ticks()
             self._start_waiting()
             self._remind_of_tick()
-            checkpoint_if_due(self)
+        checkpoint_if_due(self)
+
+    def _awaits_declaration(self) -> bool:
+        """True if no node declares the plan. After a release, overdue ticks arrive before the new declarations."""
+        state, now = self.state, self.context.now
+        if state.plan is None or not self.entity_id.startswith(DECLARED):
+            return False
+        members = cast("Entity", self._entity).services.members()
+        if is_in_force(self.entity_id.removeprefix(DECLARED), state.plan.digest, members):
+            return False
+        if state.problem != _UNDECLARED:
+            self.emit(Blocked(_UNDECLARED))
+        self._try_again(state.waiting[0].at if state.waiting else state.due or now)
+        return True
+
+    def _try_again(self, since: datetime) -> None:
+        self.remind("start", self.tick(), after=min(max((self.context.now - since) / 4, _RETRY_MIN), _RETRY_MAX))
+
+    def _suspend(self) -> None:
+        """Remove the plan, but keep the pause and the due ticks for a service that returns."""
+        if self.state.plan is not None:
+            self.emit(Planned(None, self.state.due))
+            self.forget("start")
+            self.remind("tick", self.tick(), after=_SUSPENDED_MAX)
+            self.context.log.warning("schedule.suspended", why="no running node declares it")
 
     def _remove(self) -> None:
         self._skip(self._waiting_ticks(), "the schedule was removed")
@@ -228,7 +278,7 @@ class Schedule(
     def _start_waiting(self) -> None:
         """Start the waiting runs that may start. Otherwise ask the previous run, whose end may be unreported."""
         state, plan = self.state, self.state.plan
-        if plan is None:
+        if plan is None or not state.waiting or self._awaits_declaration():
             return
         for _ in range(_STARTS_AT_ONCE):
             if not state.waiting:
@@ -252,10 +302,14 @@ class Schedule(
             if problem != self.state.problem:
                 self.emit(Blocked(problem))
                 self.context.log.warning("schedule.blocked", why=problem)
-            self.remind("start", self.tick(), after=min(max((self.context.now - tick.at) / 4, _RETRY_MIN), _RETRY_MAX))
+            self._try_again(tick.at)
             return False
         run = f"{plan.workflow}/{id}"
+        # The caller who lets a waiting run start is not the one who asked for it.
+        call = self.context.call
+        trace, call.trace = call.trace, self.state.trace_of(tick)
         self.send(start)
+        call.trace = trace
         self.emit(RunStarted(tick, run))
         if plan.overlap != "allow":
             self._observe(run)

@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from actorkit.persistence.events import Event, field
+from actorkit.ids import NO_TRACE, Trace
+from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 from actorkit.schedules.cron import SchedulePlan
 
@@ -70,6 +71,7 @@ class Tick(msgspec.Struct, frozen=True):
 class Planned(Event):
     plan: SchedulePlan | None
     due: datetime | None
+    """Without a plan: the tick at which a suspended schedule continues."""
 
 
 class Paused(Event):
@@ -87,6 +89,7 @@ class Ticked(Event):
 
 class Triggered(Event):
     at: datetime
+    trace: Trace = added(default=NO_TRACE)
 
 
 class Skipped(Event):
@@ -119,6 +122,8 @@ class Timetable(State):
     started: int = 0
     last_skip: str = ""
     problem: str = ""
+    traces: dict[str, Trace] = field(default_factory=dict[str, Trace])
+    """The traces of the waiting triggered runs, by their time."""
 
     @applies(Planned)
     def set_plan(self, event: Planned) -> None:
@@ -141,6 +146,7 @@ class Timetable(State):
     def trigger(self, event: Triggered) -> None:
         self.waiting.append(Tick(event.at, is_manual=True))
         self.triggered_at = event.at
+        self.traces[event.at.isoformat()] = event.trace
 
     @applies(Skipped)
     def skip(self, event: Skipped) -> None:
@@ -152,6 +158,8 @@ class Timetable(State):
     @applies(RunStarted)
     def start(self, event: RunStarted) -> None:
         self.waiting.remove(event.tick)
+        if event.tick.is_manual:
+            self.traces.pop(event.tick.at.isoformat(), None)
         self.last_run, self.may_be_running, self.problem = event.run, True, ""
         self.started += 1
 
@@ -162,6 +170,10 @@ class Timetable(State):
     @applies(Blocked)
     def block(self, event: Blocked) -> None:
         self.problem = event.problem
+
+    def trace_of(self, tick: Tick) -> Trace:
+        """The trace of a waiting run: that of its trigger, or a new one for a tick."""
+        return self.traces.get(tick.at.isoformat(), NO_TRACE) if tick.is_manual else NO_TRACE
 
     def status(self, id: str) -> ScheduleStatus | None:
         plan = self.plan

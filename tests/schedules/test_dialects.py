@@ -45,6 +45,7 @@ def ticks(cron, count, after=FRIDAY):
         ("cron(0 18 ? * 1,7 *)", "0 18 * * SUN,SAT"),
         ("cron(0 9 ? * 2#1 *)", "0 9 * * MON#1"),
         ("cron(0 12 * * * *)", "0 12 * * *"),
+        ("cron(0 0 12 * * ?)", "0 0 12 * * *"),
         ("0 12 * * ? *", "0 12 * * *"),
         ("0 8 ? * 2 *", "0 8 * * MON"),
         ("rate(5 minutes)", "@every 5m"),

@@ -1,0 +1,111 @@
+"""Decides which declared schedules are in force, from the labels of the cluster's members. Pure.
+
+Each node publishes a summary of its declarations. A schedule runs while a node declares it, and its plan changes once
+all nodes that declare it agree. So services do not disturb each other, and an old node that restarts during a rolling
+release cannot undo the release.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from actorkit.cluster.member import Member
+
+__all__ = ["Summary", "is_in_force", "labels_of", "nodes_by_summary", "summary_of"]
+
+_DIGEST_LABEL: Final = "actorkit.schedules"
+"""A digest of all declarations. Nodes of 0.2.0 publish and read only this label."""
+_SUMMARY_LABEL: Final = "actorkit.schedule-plans"
+_HASH_BYTES, _HASH_CHARS = 6, 8
+
+
+class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """The schedules that a node declares."""
+
+    hashes: str
+    """A hash of the name and one of the plan for each schedule. They are short because every heartbeat has them."""
+    owns: bool = True
+    """Whether the node owns shards."""
+
+    def has(self, name: str) -> bool:
+        return _name_hash(name) in _plans(self.hashes)
+
+    def has_plan(self, name: str, digest: bytes) -> bool:
+        return _plans(self.hashes).get(_name_hash(name)) == _plan_hash(digest)
+
+    def may_be_release_of(self, other: Summary) -> bool:
+        """True if these may be the schedules of another release of the other node's service.
+
+        Another service has a schedule of its own, and agrees on those that both declare. The same plan under another
+        name is a renamed schedule.
+        """
+        mine, theirs = _plans(self.hashes), _plans(other.hashes)
+        known = set(theirs.values())
+        return any(theirs.get(name, plan) != plan for name, plan in mine.items()) or known.issuperset(mine.values())
+
+    def opponent(self, name: str, digest: bytes, others: Iterable[Summary], *, is_new: bool) -> Summary | None:
+        """Return a summary that keeps this node's plan of a schedule from applying, if there is one."""
+        for other in others:
+            if self.owns and not other.owns:
+                continue
+            if other.has(name):
+                if not other.has_plan(name, digest):
+                    return other
+            elif is_new and other.may_be_release_of(self):
+                return other
+        return None
+
+
+def summary_of(digests: Mapping[str, bytes], *, owns: bool = True) -> Summary:
+    """Summarize the digests of plans by name."""
+    return Summary("".join(_name_hash(name) + _plan_hash(digests[name]) for name in sorted(digests)), owns)
+
+
+def labels_of(digests: Mapping[str, bytes]) -> dict[str, str]:
+    """The member labels of a node that declares the plans with these digests."""
+    whole = blake2b(msgspec.msgpack.encode(sorted(digests.items())), digest_size=8).hexdigest()
+    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes}
+
+
+def nodes_by_summary(members: Sequence[Member]) -> dict[Summary | None, list[str]]:
+    """Group the names of the nodes that declare schedules. ``None`` has the nodes of 0.2.0 whose plans are unknown."""
+    declaring = [member for member in members if _DIGEST_LABEL in member.labels]
+    labels = (member.labels for member in declaring)
+    known = {each[_DIGEST_LABEL]: each[_SUMMARY_LABEL] for each in labels if _SUMMARY_LABEL in each}
+    has_owner = any(member.owns for member in declaring)
+    nodes: dict[Summary | None, list[str]] = {}
+    for member in declaring:
+        if (hashes := known.get(member.labels[_DIGEST_LABEL])) is not None:
+            nodes.setdefault(Summary(hashes, member.owns), []).append(member.node.name)
+        elif member.owns or not has_owner:
+            nodes.setdefault(None, []).append(member.node.name)
+    return nodes
+
+
+def is_in_force(name: str, digest: bytes, members: Sequence[Member]) -> bool:
+    """True if a node declares this plan. Where no node declares any schedules, the stored plans stay in force."""
+    nodes = nodes_by_summary(members)
+    if not nodes or None in nodes:
+        return True
+    declaring = [each for each in nodes if each is not None and each.has(name)]
+    return any(each.has_plan(name, digest) for each in [each for each in declaring if each.owns] or declaring)
+
+
+@lru_cache(maxsize=32)
+def _plans(hashes: str) -> dict[str, str]:
+    pieces = [hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS)]
+    return dict(zip(pieces[::2], pieces[1::2], strict=False))
+
+
+def _name_hash(name: str) -> str:
+    return b64encode(blake2b(name.encode(), digest_size=_HASH_BYTES).digest()).decode()
+
+
+def _plan_hash(digest: bytes) -> str:
+    return b64encode(blake2b(digest, digest_size=_HASH_BYTES).digest()).decode()

@@ -1,0 +1,66 @@
+"""Declared schedules and limits through an upgrade from 0.2.0 and a rollback to it."""
+
+import asyncio
+import os
+import sys
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from actorkit import ActorSystem, Limit, Rule, RunCancelled, Schedule
+from actorkit.limits import read_limit
+from actorkit.limits.rules import DECLARED
+from actorkit.schedules import list_schedules
+from tests.compatibility.history import unpack_release
+from tests.schedules import released_node
+from tests.schedules.released_node import sched_released, schedules
+
+
+@asynccontextmanager
+async def old_node(release, url, *names):
+    pipe, environment = asyncio.subprocess.PIPE, {**os.environ, "PYTHONPATH": str(release)}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, released_node.__file__, url, *names, stdin=pipe, stdout=pipe, cwd=release, env=environment
+    )
+    try:
+        assert await process.stdout.readline() == b"ready\n"
+        yield
+    finally:
+        process.stdin.close()
+        await process.wait()
+    assert process.returncode == 0
+
+
+async def only_these_run(system, *names):
+    """Waits until exactly these schedules exist, and each has seen two more runs end."""
+    first = {}
+    async with asyncio.timeout(60):
+        while True:
+            started = {each.id.removeprefix("declared:"): each.started async for each in list_schedules(system.store)}
+            if started.keys() == set(names):
+                first = first or started
+                if all(started[name] > first[name] + 1 for name in names):
+                    return
+            await asyncio.sleep(0.1)
+
+
+@pytest.mark.slow
+async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_path, monkeypatch):
+    release, url = unpack_release("e6edec2", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
+    system = ActorSystem(url, schedules=schedules("kept", "added"))
+    try:
+        async with old_node(release, url, "kept", "dropped"):
+            await system.start()
+            await only_these_run(system, "kept", "dropped")
+        await only_these_run(system, "kept", "added")
+        await system.get(Schedule, "declared:kept").trigger()
+        monkeypatch.delitem(DECLARED, "sched-released")
+        Limit("sched-released", total=Rule(at_once=1), hold_at_most=timedelta(seconds=1))
+        with pytest.raises(RunCancelled):
+            await system.get(sched_released, "stuck")(datetime.now(UTC), "stuck")
+        assert (await read_limit(system.store, "sched-released")).expired >= 1
+    finally:
+        await system.stop()
+    async with old_node(release, url, "kept", "dropped"), ActorSystem(url, owns=False) as system:
+        await only_these_run(system, "kept", "dropped")
