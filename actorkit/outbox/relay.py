@@ -22,6 +22,7 @@ import structlog
 from actorkit._util.backoff import backoff_s
 from actorkit._util.clock import Clock
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
+from actorkit._util.stalls import stall_watch
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
@@ -340,6 +341,9 @@ class Relay:
         delay_s = backoff_s(tries, settings.redelivery_first_s, longest_s)
         at_us = self._clock.wall_us() + int(delay_s * 1e6)
         _log.warning("courier.not_delivered", what=str(due.name), sender=due.stream, why=str(error), again_in_s=delay_s)
+        if (watch := stall_watch(self._loop)) is not None:
+            what = f"message from {due.stream} to {due.name}" if due.lane else f"reminder {due.name!r} of {due.stream}"
+            watch.failed(what, tries, str(error))
         if due.lane:
             lane, waiting = (due.stream, due.name), self._waiting.setdefault(due.shard, {})
             if lane in waiting or len(waiting) < _LANES_MAX:
