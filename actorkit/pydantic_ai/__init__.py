@@ -1,7 +1,8 @@
 """Pydantic AI agents in workflows: each model request and tool call is a step. Needs ``actorkit[pydantic-ai]``.
 
-Start with ``durable``, the capability. ``steps`` runs and retries its operations, ``failures`` stores their errors,
-``usage`` stores the usage of tools, ``streaming`` publishes the model's text, and ``waiting`` waits for answers.
+Start with ``durable``, the capability. ``steps`` runs and retries its operations, and ``requests`` says what each asks.
+``results``, ``failures`` and ``usage`` store how they end; ``deps`` and ``changes`` store what they change.
+``streaming`` publishes the model's text, and ``waiting`` waits for answers.
 """
 
 from importlib.util import find_spec

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Any, ClassVar
 
-from pydantic_ai import Agent, AgentRunResult, RunContext, UserError
+from pydantic_ai import Agent, AgentRunResult, RunContext
 from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.capabilities import WrapRunHandler
 from pydantic_ai.durable_exec import (
-    JSON_CODEC,
     BaseDurabilityCapability,
     BoundDurableOperation,
+    CacheIdentity,
     DurabilityEngineSpec,
     DurableOperation,
     DurableOperationBackend,
@@ -20,6 +21,7 @@ from pydantic_ai.durable_exec import (
     EventStreamHandlerId,
     ExternalEventWaiter,
     JournalCallableOperationBackend,
+    ModelRequestId,
     RoleBasedOperationConfig,
     ToolsetCallToolId,
     replay_scope,
@@ -28,18 +30,17 @@ from pydantic_ai.models import Model
 
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import ConfigurationError
-from actorkit.pydantic_ai.steps import run_operation
+from actorkit.pydantic_ai.requests import conversation, request_for
+from actorkit.pydantic_ai.results import Codec, unstorable
+from actorkit.pydantic_ai.steps import run_operation, run_step, this_execution
 from actorkit.pydantic_ai.streaming import publish_text
 from actorkit.pydantic_ai.usage import ToolCallWithUsage
 from actorkit.pydantic_ai.waiting import SignalWaiter
-from actorkit.workflow.run import current_run, in_workflow
+from actorkit.workflow.requests import request_of
+from actorkit.workflow.run import in_workflow
 from actorkit.workflow.scope import current_attempt
 
 __all__ = ["Durable", "record_messages"]
-
-
-def _unstorable(error: Exception) -> UserError:
-    return UserError(f"The result cannot be stored as JSON: {error}. Return a value that Pydantic can serialize.")
 
 
 class Durable(BaseDurabilityCapability[Any]):
@@ -67,8 +68,8 @@ class Durable(BaseDurabilityCapability[Any]):
         engine_name="actorkit",
         durable_unit_noun="step",
         durable_container_noun="workflow",
-        codec=JSON_CODEC,
-        serialization_failure=_unstorable,
+        codec=Codec(),
+        serialization_failure=unstorable,
         thread_wakeable_loop=False,
         # A workflow function has no sockets and may leave memory, so each step opens its own MCP session.
         toolset_lifecycles={"function": "enter-never", "mcp": "enter-outside-durable", "dynamic": "enter-never"},
@@ -114,6 +115,13 @@ class Durable(BaseDurabilityCapability[Any]):
         return SignalWaiter(self.name, self._attempts)
 
 
+class _Parameters(CacheIdentity[Any]):
+    """Passes the parameters of an operation to ``_Backend.execute``."""
+
+    def project(self, params: Any) -> tuple[object, ...]:
+        return (params,)
+
+
 class _Backend(JournalCallableOperationBackend[int]):
     """The configuration of an operation is its number of attempts."""
 
@@ -123,6 +131,7 @@ class _Backend(JournalCallableOperationBackend[int]):
         self._skips_events = skips_events
 
     def bind(self, operation: DurableOperation[Any, Any, Any]) -> BoundDurableOperation[Any, Any, Any]:
+        operation = replace(operation, cache_identity=_Parameters())
         if isinstance(operation.operation_id, ToolsetCallToolId):
             return ToolCallWithUsage(operation, super().bind)
         return super().bind(operation)
@@ -139,7 +148,11 @@ class _Backend(JournalCallableOperationBackend[int]):
         if self._skips_events and isinstance(operation_id, EventStreamHandlerId):
             # The model's text arrives inside the request's step. All other events would cost a step for nothing.
             return None
-        return await run_operation(name, body, config)
+        (params,) = cache_key
+        # A request that does not stream has no event handler, so none of the program's code gets its context.
+        is_plain = isinstance(operation_id, ModelRequestId) and not operation_id.streaming
+        ctx = None if is_plain else getattr(params, "ctx", None) or getattr(params, "run_context", None)
+        return await run_operation(name, body, config, request_for(this_execution().memory, params), ctx)
 
     def execution_attempt(self) -> int:
         attempt = current_attempt.get(None)
@@ -157,4 +170,5 @@ async def record_messages(result: AgentRunResult[Any]) -> str:
     async def messages() -> str:
         return result.new_messages_json().decode()
 
-    return await current_run().step("record_messages", messages, returns=str, attempts=1)
+    request = request_of(this_execution().memory, [conversation(result.new_messages())])
+    return await run_step("record_messages", messages, str, 1, request)

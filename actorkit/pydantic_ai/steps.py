@@ -4,52 +4,117 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
-from pydantic_ai import Agent
+import msgspec
+from pydantic_ai import Agent, RunContext
 from pydantic_ai.durable_exec import model_error_retry_after, record_durable_unit
 
 from actorkit._util.bare_loop import InlineExecutor
-from actorkit.errors import Rejected
+from actorkit.errors import HoldRun, Rejected
+from actorkit.pydantic_ai.changes import apply_changes
+from actorkit.pydantic_ai.deps import Watch, shared_variables, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
-from actorkit.workflow.run import current_run
+from actorkit.workflow.closures import closure_call, result_encoding
+from actorkit.workflow.execution import Execution, Failed, current_execution
+from actorkit.workflow.failures import permanent_cause
+from actorkit.workflow.outcomes import Request, checked_refusal, stored_refusal
+from actorkit.workflow.run import digest_of
 from actorkit.workflow.scope import current_attempt
 from actorkit.workflow.threads import in_thread
 
-__all__ = ["run_operation"]
+__all__ = ["run_operation", "run_step", "this_execution"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 _WAIT_MAX_S: Final = 60.0
+_WITH_CHANGES: Final = b"\0"
+"""No JSON begins with this. Release 0.2.0, which would lose the changes, holds such a run."""
 
 
-async def run_operation(name: str, body: Callable[[], Awaitable[object]], attempts: int) -> Any:
+class _WithChanges(msgspec.Struct, array_like=True):
+    """The stored end of a step that has changed the agent's ``deps`` or ``metadata``. Other steps store plain JSON."""
+
+    changes: list[bytes]
+    result: bytes = b""
+    rejection: bytes = b""
+
+
+async def run_step(
+    name: str, function: Callable[[], Awaitable[T]], returns: type[T], attempts: int, request: Request | None
+) -> T:
+    """Runs a function as a step of the current run. A replay must make the same ``request``."""
+    work = closure_call(name, function, attempts, None)
+    step = this_execution().begin_step(name, digest_of(None), work, result_encoding(returns))
+    step.request = request
+    return cast("T", await step.future)
+
+
+def this_execution() -> Execution:
+    """Returns the execution of the calling workflow function. Raises ``RuntimeError`` if there is none."""
+    execution = current_execution()
+    if execution is None:
+        raise RuntimeError("This function of actorkit.pydantic_ai was called outside of a workflow function.")
+    return execution
+
+
+async def run_operation(
+    name: str,
+    body: Callable[[], Awaitable[object]],
+    attempts: int,
+    request: Request | None = None,
+    ctx: RunContext[Any] | None = None,
+) -> Any:
     """Runs ``body`` as a step of the current run, and returns its JSON result.
 
     An error of Pydantic AI is raised with its class and fields, also on replay, because fallbacks depend on them.
+    ``ctx`` is given if ``body`` may change its ``deps`` or ``metadata``.
     """
-    operation = _Operation(body, attempts)
-    try:
-        result = await current_run().step(name, operation.attempt, returns=bytes, attempts=attempts)
-    except Rejected as rejection:
-        record_durable_unit(executed=operation.has_run)
-        if isinstance(rejection, OperationFailed):
-            raise rejection.original() from None
-        raise
+    execution, variables = this_execution(), {} if ctx is None else shared_variables(ctx)
+    with watching(execution, variables) as watches:
+        operation = _Operation(body, attempts, watches)
+        try:
+            result = await run_step(name, operation.attempt, bytes, attempts, request)
+            if result.startswith(_WITH_CHANGES):
+                result = await _changed(execution, {} if operation.has_run else variables, result)
+        except asyncio.CancelledError:
+            operation.take_back_changes(outcomes=1)
+            raise
+        except Rejected as rejection:
+            record_durable_unit(executed=operation.has_run)
+            if isinstance(rejection, OperationFailed):
+                raise rejection.original() from None
+            raise
     record_durable_unit(executed=operation.has_run)
     return json.loads(result)
+
+
+async def _changed(execution: Execution, variables: Mapping[str, object], stored: bytes) -> bytes:
+    """Makes a step's changes to ``variables``, if any are given. Returns its result, or raises its rejection."""
+    end = msgspec.msgpack.decode(stored.removeprefix(_WITH_CHANGES), type=_WithChanges)
+    try:
+        for changes in end.changes if variables else ():
+            apply_changes(execution.memory, variables, changes)
+    except HoldRun as error:
+        # The agent must not see this error, because a hook could turn it into an answer.
+        execution.ending = Failed(error)
+        await execution.loop.create_future()
+    if end.rejection:
+        raise stored_refusal(end.rejection)
+    return end.result
 
 
 class _Operation:
     """The attempts of one operation in this process."""
 
-    def __init__(self, body: Callable[[], Awaitable[object]], attempts: int) -> None:
+    def __init__(self, body: Callable[[], Awaitable[object]], attempts: int, watches: list[Watch]) -> None:
         self._body = body
         self._attempts = attempts
+        self._watches = watches
         self._wait_s = 0.0
         self.has_run = False
 
@@ -57,6 +122,18 @@ class _Operation:
         # The retries of steps begin after milliseconds, which is too soon for an overloaded provider.
         await asyncio.sleep(self._wait_s)
         self.has_run = True
+        for watch in self._watches:
+            watch.begin()
+        try:
+            result = await self._result()
+        except Rejected as rejection:
+            if changes := self._changes():
+                return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, b"", checked_refusal(rejection)))
+            raise
+        changes = self._changes()
+        return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, result)) if changes else result
+
+    async def _result(self) -> bytes:
         attempt, threads = current_attempt.get(), _Threads()
         try:
             with Agent.using_thread_executor(threads):
@@ -68,12 +145,23 @@ class _Operation:
             raise
         except Exception as error:
             attempt.take_back_parts()
-            if is_permanent(error) or attempt.number >= self._attempts:
+            cause = permanent_cause(error)
+            if isinstance(cause, HoldRun):
+                raise
+            if cause is not None or is_permanent(error) or attempt.number >= self._attempts:
                 raise stored_failure(error) from error
+            self.take_back_changes()
             asked_s = model_error_retry_after(error, maximum=_WAIT_MAX_S)
             self._wait_s = max(asked_s or 0.0, min(2.0 ** min(attempt.number - 1, 10), _WAIT_MAX_S))
             raise
         return json.dumps(result, ensure_ascii=False, separators=(",", ":")).encode(errors="surrogatepass")
+
+    def _changes(self) -> list[bytes]:
+        return [changes for watch in self._watches if (changes := watch.take_changes())]
+
+    def take_back_changes(self, *, outcomes: int = 0) -> None:
+        for watch in self._watches:
+            watch.take_back(outcomes=outcomes)
 
 
 class _Threads(InlineExecutor):

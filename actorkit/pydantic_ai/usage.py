@@ -20,6 +20,8 @@ from pydantic_ai.durable_exec import (
     ToolsetCallToolParams,
 )
 
+from actorkit.pydantic_ai.results import as_sent
+
 __all__ = ["ToolCallWithUsage"]
 
 _Params: TypeAlias = ToolsetCallToolParams | DynamicToolsetCallToolParams
@@ -48,6 +50,8 @@ class ToolCallWithUsage(BoundDurableOperation[Any, Any, Any]):
         ctx, before = copy(params.ctx), copy(params.ctx.usage)
         ctx.usage = copy(before)
         result = await self._operation.handler(replace(params, ctx=ctx))
+        if hasattr(result, "result"):
+            result = replace(result, result=as_sent(result.result))
         return result, None if ctx.usage == before else ctx.usage - before
 
 

@@ -1,17 +1,20 @@
-"""Closures as steps: the work behind ``Run.step``."""
+"""Closures as steps: the work behind ``Run.step``, and behind the operations of agents."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
+from types import CellType
 from typing import Any
 
-from actorkit.errors import DeclarationError
+from actorkit.errors import DeclarationError, HoldRun
 from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.work import FunctionCall
+from actorkit.workflow.execution import Execution
+from actorkit.workflow.memory import Snapshot
+from actorkit.workflow.work import FunctionCall, check_limits
 
-__all__ = ["closure_call", "result_encoding"]
+__all__ = ["closure_call", "guarded", "result_encoding"]
 
 
 def closure_call(
@@ -25,8 +28,7 @@ def closure_call(
         )
     if not name:
         raise DeclarationError("A step needs a name, which identifies its result in the run's history.")
-    if (attempts is not None and attempts < 1) or (timeout_s is not None and timeout_s <= 0):
-        raise DeclarationError(f"Step {name!r} needs attempts of at least 1 and a positive timeout_s.")
+    check_limits(name, attempts, timeout_s)
     return FunctionCall(partial(_attempt, function, copy_context()), attempts, timeout_s)
 
 
@@ -35,6 +37,30 @@ async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> 
     for variable, value in context.items():
         variable.set(value)
     return await function()
+
+
+async def guarded(
+    execution: Execution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
+) -> Any:
+    """Calls a closure, and raises ``HoldRun`` if it has changed one of these variables of the workflow function."""
+    told, snapshot = execution.told, Snapshot(execution.memory, variables)
+
+    def check() -> None:
+        # After another outcome the workflow function has run, and may have made the change itself.
+        change = next(snapshot.changes(), None) if execution.told == told and not execution.is_closed else None
+        if change is not None:
+            raise HoldRun(
+                f"The closure has changed the workflow function's variable `{change[0]}`. A replay does not call the "
+                "closure, so the change would be lost. Return the value, and assign it in the workflow function."
+            )
+
+    try:
+        result = await function()
+    except Exception:
+        check()
+        raise
+    check()
+    return result
 
 
 @lru_cache(maxsize=1024)

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
@@ -34,10 +34,13 @@ from actorkit.persistence.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.body_loop import BodyLoop, body_loop
 from actorkit.workflow.children import Child
 from actorkit.workflow.compensations import Compensation, Compensations
+from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import StepOutcome, stored_refusal
 from actorkit.workflow.records import RULES
 from actorkit.workflow.rejections import as_rejection
+from actorkit.workflow.requests import Matcher
 from actorkit.workflow.texts import located_error_text
 from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait, Work
 
@@ -167,12 +170,14 @@ class Execution(Follower):
         self.on_said: Callable[[bytes, str], None] = _nothing
         """Called with each part that the function publishes, and its channel."""
         self.is_closed = False
+        self.function: Callable[..., Any] | None = None
+        """The workflow function."""
         self.handle: object = None
         """The ``Run`` that the function was given."""
         self.seed = 0
         """The seed of that ``Run``. It tells this execution from those before an ``again`` or a ``replace``."""
         self.attached: dict[object, object] = {}
-        """State that limits keep for this execution."""
+        """State that limits and agents keep for this execution."""
         self.on_rewind: list[Callable[[], None]] = []
         """Called on the function's loop when a rewind has returned all permits and changed ``seed``."""
         self.suspended: set[object] = set()
@@ -193,6 +198,15 @@ class Execution(Follower):
         if tracing.tracer is not None:
             self._context.run(tracing.tracer.enter_workflow, trace, is_replaying)
         self._main: asyncio.Task[Any] | None = None
+
+    @cached_property
+    def memory(self) -> Memory:
+        """Finds the function's data, for steps that get live objects."""
+        return Memory(self.function)
+
+    @cached_property
+    def _matcher(self) -> Matcher:
+        return Matcher()
 
     # ------------------------------------------------------------------------------------------------- what it is told
 
@@ -227,6 +241,8 @@ class Execution(Follower):
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or not step.has_digest(outcome.digest):
                 raise self.mismatch(self._difference(outcome, step))
+            if step.request is not None and (difference := self._matcher.difference(outcome, step.request)):
+                raise self.mismatch(difference)
             repeatable = step.is_repeatable(outcome)
             self._settle(step, outcome)
         if not main.done():
@@ -336,6 +352,11 @@ class Execution(Follower):
         """Notes that the function has read the time, so its next steps may depend on it."""
         self.rests_on = self.told
 
+    def check_place(self, call: str) -> None:
+        """Raises ``RuntimeError`` unless the workflow function is the caller."""
+        if body_loop() is not self.loop:
+            raise _misplaced(call)
+
     def publish(self, part: bytes, channel: str) -> None:
         """Takes a part that the function has given to ``actorkit.publish``."""
         # Earlier rules dropped such parts. A replay counts the stored parts, so it would take others for these.
@@ -367,10 +388,7 @@ class Execution(Follower):
             raise Closed
         loop = self.loop
         if body_loop() is not loop:
-            raise RuntimeError(
-                f"{name} was called outside of its workflow function. Call it only there, and not in a step or after "
-                "the run."
-            )
+            raise _misplaced(name)
         if isinstance(work, FunctionCall) and work.attempts is not None:
             # An interrupted attempt can only be counted if the stored history leads to this step.
             self.rests_on = self.told
@@ -518,6 +536,14 @@ class Execution(Follower):
 
 def _nothing(*_: object) -> None:
     pass
+
+
+def _misplaced(call: str) -> RuntimeError:
+    error = RuntimeError(
+        f"{call} was called outside of its workflow function. Call it only there, and not in a step or after the run."
+    )
+    mark_permanent(error)
+    return error
 
 
 def current_execution() -> Execution | None:

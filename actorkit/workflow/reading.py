@@ -38,7 +38,7 @@ class HistoryReader:
         self.compensations: dict[str, str] = {}
         """Every step that ever had a compensation, with its name if it is still pending."""
         self.dropped: dict[str, bytes] = {}
-        """The steps that a rewind has dropped, with the digest of their first arguments."""
+        """The steps that a rewind has dropped, with the digests of their first arguments and request."""
         self.dropped_ends: dict[str, bytes] = {}
         """The ends of other runs among the dropped outcomes, by the name of the step."""
         self.committed_after: int | None = None
@@ -63,7 +63,8 @@ class HistoryReader:
                         continue
                     for outcome in decode_outcomes(data):
                         if rewinds and count >= min(rewinds):
-                            self.dropped.setdefault(outcome.key, outcome.digest)
+                            exact = b"" if outcome.request is None else outcome.request.exact
+                            self.dropped.setdefault(outcome.key, outcome.digest + exact)
                             if outcome.name.endswith(" ends") and not outcome.digest and not outcome.refusal:
                                 self.dropped_ends[outcome.name] = outcome.reply
                         else:
@@ -94,6 +95,7 @@ def prepare(
         )
     trace = trace_of_run(str(pid), began.cause)
     execution = Execution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
+    execution.function = workflow.function
     try:
         run = Run(execution, pid.id, began.version, began.seed)
         return execution, workflow.body(run, began.arguments, began.sent_digest)

@@ -19,9 +19,13 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.meaning import canonical
 from actorkit.persistence.varying_defaults import earlier_defaults
-from actorkit.workflow.closures import closure_call, result_encoding
+from actorkit.workflow.body_loop import body_loop
+from actorkit.workflow.captures import Captures, callers
+from actorkit.workflow.closures import closure_call, guarded, result_encoding
 from actorkit.workflow.execution import Again, Execution, current_execution
 from actorkit.workflow.parts import checked_channel, encode_part
+from actorkit.workflow.requests import request_of
+from actorkit.workflow.scope import publisher
 from actorkit.workflow.work import Wait
 
 __all__ = ["Run", "current_run", "digest_of", "in_workflow"]
@@ -79,7 +83,13 @@ class Run:
 
     @property
     def random(self) -> Random:
-        """A random number generator that gives the same numbers on replay. Do not use it for secrets."""
+        """A random number generator that gives the same numbers on replay. Do not use it for secrets.
+
+        Inside a step it gives other numbers, which differ in each attempt.
+        """
+        if body_loop() is not self._execution.loop:
+            # A replay does not repeat the step, so the function would get the step's numbers then.
+            return Random()  # noqa: S311 - as the docstring says
         if self._random is None:
             self._random = Random(self._seed)  # noqa: S311 - as the docstring says
         return self._random
@@ -139,15 +149,19 @@ class Run:
     ) -> T:
         """Runs a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
-        This is for libraries that build on workflows. Prefer `@step`, which also compares the arguments on replay.
+        This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
+
+        Without `about`, a replay compares the data that the closure captures from the workflow function. The run is
+        held if a value was replaced, or if steps of this name have changed places. Timestamps, UUIDs, global variables
+        and objects such as clients may differ.
 
         Args:
             name: Identifies the step in the history. It may be used many times.
-            function: Called for each attempt, with the caller's context variables. It must not change the workflow
-                function's variables, because a replay does not call it.
+            function: Called for each attempt, with the caller's context variables. If it changes the workflow
+                function's variables, the run is held, because a replay does not call it.
             returns: The type of the result. The default allows `None`, numbers, text, bytes, and lists and dicts of
                 these.
-            about: A value that is compared on replay. If it differs, the run is held.
+            about: A value that is compared on replay in place of the captured data. If it differs, the run is held.
             attempts: As for `@step`.
             timeout_s: As for `@step`.
 
@@ -158,9 +172,16 @@ class Run:
             Rejected: The function raised it.
             StepFailed: The last attempt failed.
         """
+        execution = self._execution
+        captures = Captures(execution.memory, function, callers())
+        if captures.variables:
+            function = partial(guarded, execution, function, captures.variables)
         work = closure_call(name, function, attempts, timeout_s)
-        step = self._execution.begin_step(name, digest_of(about), work, result_encoding(returns))
-        step.earlier_digests = partial(_earlier_digests, about)
+        step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+        if about is None:
+            step.request = request_of(execution.memory, captures.subjects, captures.others)
+        else:
+            step.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await step.future)
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
@@ -185,7 +206,7 @@ class Run:
         return cast("T", await step.future)
 
     def publish(self, part: object, *, channel: str = "") -> None:
-        """Streams a chunk of output to the readers of `RunReference.parts`. In a step, use `actorkit.publish`.
+        """Streams a chunk of output to the readers of `RunReference.parts`. In a step it is `actorkit.publish`.
 
         Args:
             part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
@@ -195,7 +216,9 @@ class Run:
             TypeError: The value has another type or is too large.
             ValueError: The channel name is invalid.
         """
-        self._execution.on_said(encode_part(part), checked_channel(channel))
+        # A replay counts the function's parts, so those of a step must not be among them.
+        say = publisher.get(self._execution.on_said)
+        say(encode_part(part), checked_channel(channel))
 
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restarts the run under the same id with an empty history: `run.again(watch, since=run.now)`.
@@ -208,6 +231,7 @@ class Run:
             *args: The new arguments.
             **kwargs: The new keyword arguments.
         """
+        self._execution.check_place("run.again()")
         raise Again(workflow.beginning(*args, **kwargs))
 
     def commit(self) -> None:
@@ -216,6 +240,7 @@ class Run:
 
         Later steps must not be rejected: an uncaught rejection after this point holds the run.
         """
+        self._execution.check_place("run.commit()")
         self._execution.commit()
 
 

@@ -1,0 +1,84 @@
+"""Watches the objects that an agent shares with its steps: ``ctx.deps`` and ``ctx.metadata``.
+
+Tools get the objects themselves, so they see each other's changes as they do outside of a workflow. The outcome of each
+step holds all changes since the outcome before it. A replay makes them again in that order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, cast
+
+from pydantic_ai import RunContext
+
+from actorkit.pydantic_ai.changes import stored_changes
+from actorkit.workflow.execution import Execution
+from actorkit.workflow.memory import Snapshot
+
+__all__ = ["Watch", "shared_variables", "watching"]
+
+
+def shared_variables(ctx: RunContext[Any]) -> dict[str, object]:
+    """Returns the objects that a step can change for the rest of the agent's run."""
+    return {"deps": ctx.deps, "metadata": ctx.metadata}
+
+
+class Watch:
+    """The changes to one object that no outcome holds yet. Steps that are open at the same time share it."""
+
+    def __init__(self, execution: Execution, name: str, value: object) -> None:
+        self._execution = execution
+        self._variables = [(name, value)]
+        self._snapshot: Snapshot | None = None
+        self._told = 0
+        """The number of outcomes up to which the workflow function has made no change since the snapshot."""
+        self.steps = 0
+
+    def begin(self) -> None:
+        """Notes that an attempt begins."""
+        if self._snapshot is None:
+            self._take_snapshot(self._execution.told)
+
+    def take_changes(self) -> bytes:
+        """Returns the changes for the outcome of a step that is about to end."""
+        if self._snapshot is None:
+            return b""  # The step was abandoned.
+        changes = stored_changes(self._execution.memory, self._snapshot)
+        if self.steps > 1:
+            self._take_snapshot(self._execution.told + 1)
+        else:
+            self._snapshot = None
+        return changes
+
+    def take_back(self, *, outcomes: int = 0) -> None:
+        """Undoes the changes of a failed attempt, unless other code has run beside it and may have made some of them.
+
+        ``outcomes`` is the number of outcomes that have ended the attempt, such as a timeout.
+        """
+        if self._snapshot is not None and self.steps == 1 and self._execution.told <= self._told + outcomes:
+            self._snapshot.restore()
+            self._snapshot = None
+
+    def _take_snapshot(self, told: int) -> None:
+        self._snapshot, self._told = Snapshot(self._execution.memory, self._variables, objects=True), told
+
+
+@contextmanager
+def watching(execution: Execution, variables: Mapping[str, object]) -> Iterator[list[Watch]]:
+    """Gives one step the watches of those variables that hold data."""
+    known = cast("dict[tuple[str, int], Watch]", execution.attached.setdefault(Watch, {}))
+    watches = {
+        (name, id(value)): known.setdefault((name, id(value)), Watch(execution, name, value))
+        for name, value in variables.items()
+        if execution.memory.contents(value, objects=True) is not None
+    }
+    for watch in watches.values():
+        watch.steps += 1
+    try:
+        yield [*watches.values()]
+    finally:
+        for key, watch in watches.items():
+            watch.steps -= 1
+            if not watch.steps:
+                del known[key]

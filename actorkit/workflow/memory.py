@@ -1,0 +1,225 @@
+"""A workflow function's memory: which objects are its data, and which of them a step has changed. Pure.
+
+Closures and an agent's tools get live objects, where a ``@step`` function gets copies. Data is what this module can
+look into: collections and records. Everything else, such as a client or a lock, is opaque.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import cached_property, lru_cache
+from pathlib import PurePath
+from types import CellType, FunctionType, MemberDescriptorType, ModuleType, NoneType, SimpleNamespace
+from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+__all__ = ["ATOMS", "Contents", "Memory", "Place", "Snapshot", "attributes", "is_same", "overwrite"]
+
+Contents: TypeAlias = list[Any] | set[Any] | dict[Any, Any]
+"""A shallow copy of a sequence, of a set, or of the items of a dict or the attributes of a record."""
+
+ATOMS: Final = (str, int, float, bytes, NoneType, Decimal, date, time, timedelta, UUID, enum.Enum, PurePath)
+_COMMON: Final = frozenset({str, int, float, bool, bytes, NoneType})
+_RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__", "__attrs_attrs__")
+_SHARED_DEPTH: Final = 3
+"""Attributes that are followed from a global variable, as in ``main.app.state.cache``."""
+_SHARED_MAX: Final = 10_000
+
+
+class Memory:
+    """Tells the data of one call of a workflow function from opaque objects, and from state that outlives the call."""
+
+    def __init__(self, function: Callable[..., Any] | None) -> None:
+        self.function: Any = function and inspect.unwrap(function)
+        self._package = str(getattr(self.function, "__module__", "")).partition(".")[0]
+
+    def is_shared(self, value: object) -> bool:
+        """True for a global or enclosing variable of the workflow function, its value, or an attribute of that."""
+        return id(value) in self._shared
+
+    @cached_property
+    def _shared(self) -> dict[int, object]:
+        cells: tuple[CellType, ...] = getattr(self.function, "__closure__", None) or ()
+        shared: dict[int, object] = {id(cell): cell for cell in cells}
+        level = [*getattr(self.function, "__globals__", {}).values()]
+        level += [value for cell in cells for value in attributes(cell).values()]
+        for _ in range(_SHARED_DEPTH + 1):
+            found = {id(each): each for each in level if id(each) not in shared and type(each) not in _COMMON}
+            shared |= found
+            if len(shared) > _SHARED_MAX:
+                break
+            level = [value for each in found.values() if self._holds_state(each) for value in attributes(each).values()]
+        return shared
+
+    def _holds_state(self, value: Any) -> bool:
+        if issubclass(type(value), ModuleType):
+            return _is_own(attributes(value).get("__name__", ""), self._package)
+        return not issubclass(type(value), (type, FunctionType))
+
+    def is_object(self, cls: type[Any]) -> bool:
+        """True for a class whose instances are nothing but their attributes: a record, or a class of the program."""
+        return _is_record(cls) or _is_own(cls.__module__, self._package)
+
+    def contents(self, value: Any, *, objects: bool = False) -> Contents | None:
+        """Returns what is in a collection or a record; ``None`` for an atom, an opaque object or shared state.
+
+        ``objects`` adds the instances of all the program's own classes, with their private attributes.
+        """
+        cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+        if cls in _COMMON or issubclass(cls, (*ATOMS, type)):
+            return None
+        contents: Contents
+        if issubclass(cls, dict):
+            contents = dict(value)
+        elif issubclass(cls, (list, tuple, deque, bytearray)):
+            contents = list(value)
+        elif issubclass(cls, (set, frozenset)):
+            contents = set(value)
+        elif objects and _is_own(cls.__module__, self._package):
+            contents = attributes(value)
+        elif _is_record(cls):
+            contents = {name: each for name, each in attributes(value).items() if not name.startswith("_")}
+        else:
+            return None
+        # A constant, such as a tuple, is data wherever it is defined.
+        return None if cls.__hash__ in (None, object.__hash__) and self.is_shared(value) else contents
+
+
+class Place(NamedTuple):
+    """An object, and the way to it."""
+
+    value: Any
+    parent: Place | None
+    key: Any
+    """The attribute, key or index in the parent; without a parent, the name of the variable."""
+
+    def __str__(self) -> str:
+        return str(self.key) if self.parent is None else self.parent.name_of(self.key)
+
+    def name_of(self, key: object) -> str:
+        """Returns the expression for a part of the object. It shows no key of a dict, which may be a secret."""
+        if isinstance(self.value, CellType):
+            return str(self)
+        return f"{self}[...]" if isinstance(self.value, (dict, list, tuple, deque)) else f"{self}.{key}"
+
+
+class Snapshot:
+    """A shallow copy of every collection and record that some variables lead to."""
+
+    def __init__(self, memory: Memory, variables: Iterable[tuple[str, object]], *, objects: bool = False) -> None:
+        self._memory, self._objects = memory, objects
+        self.places: dict[int, Place] = {}
+        """The shortest way to each object other than an atom, by its ``id``."""
+        self._copies: list[tuple[Place, Contents]] = []
+        left = deque(Place(value, None, name) for name, value in variables)
+        while left:
+            place = left.popleft()
+            if issubclass(type(place.value), ATOMS) or self.places.setdefault(id(place.value), place) is not place:
+                continue
+            contents = self._contents(place.value)
+            if contents is None:
+                continue
+            self._copies.append((place, contents))
+            if not isinstance(contents, set):
+                parts = contents.items() if isinstance(contents, dict) else enumerate(contents)
+                left += [Place(each, place, key) for key, each in parts if type(each) not in _COMMON]
+
+    def _contents(self, value: object) -> Contents | None:
+        return attributes(value) if type(value) is CellType else self._memory.contents(value, objects=self._objects)
+
+    def changes(self) -> Iterator[tuple[Place, Any, Any]]:
+        """Yields each object that has changed since the snapshot, with its contents then and now."""
+        for place, before in self._copies:
+            now: Any = self._contents(place.value)
+            if isinstance(before, set):
+                is_unchanged = before == now
+            else:
+                is_unchanged = len(before) == len(now) and all(map(is_same, before, now))
+                if is_unchanged and isinstance(before, dict):
+                    is_unchanged = all(map(is_same, before.values(), now.values()))
+            if not is_unchanged:
+                yield place, before, now
+
+    def restore(self) -> None:
+        """Takes all changes back."""
+        for place, before, now in list(self.changes()):
+            overwrite(place.value, now, before)
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """True for one and the same object, or for equal atoms."""
+    return one is other or (type(one) is type(other) and issubclass(type(one), ATOMS) and bool(one == other))
+
+
+def overwrite(target: Any, old: Any, new: Contents) -> None:
+    """Replaces the contents of a collection or a record in place. No validator or property of a record runs."""
+    if isinstance(target, (list, deque, bytearray)):
+        target.clear()
+        target.extend(new)  # pyright: ignore[reportUnknownMemberType]
+    elif isinstance(target, (set, dict)):
+        target.clear()
+        target.update(new)  # pyright: ignore[reportUnknownMemberType, reportCallIssue, reportArgumentType]
+    else:
+        assert isinstance(new, dict)
+        slots = _slots(type(target))
+        for name in old.keys() - new.keys():
+            if name in slots:
+                slots[name].__delete__(target)
+            else:
+                del vars(target)[name]
+        for name, value in new.items():
+            if name in slots:
+                slots[name].__set__(target, value)
+            else:
+                vars(target)[name] = value
+
+
+def attributes(value: object) -> dict[str, Any]:
+    """Returns the attributes that an object holds itself, without running its code. Cached properties are left out."""
+    cls = type(value)
+    found: dict[str, Any] = {}
+    if cls is CellType:
+        with suppress(ValueError):
+            found["cell_contents"] = value.cell_contents  # type: ignore[attr-defined]
+        return found
+    with suppress(AttributeError, TypeError, RuntimeError):
+        found.update(object.__getattribute__(value, "__dict__"))
+    for name, slot in _slots(cls).items():
+        with suppress(AttributeError):
+            found[name] = slot.__get__(value)
+    for name in _cached_properties(cls):
+        found.pop(name, None)
+    return found
+
+
+@lru_cache(maxsize=4096)
+def _slots(cls: type[Any]) -> dict[str, MemberDescriptorType]:
+    declaring = [base for base in cls.__mro__ if "__slots__" in vars(base)]
+    return {name: each for base in declaring for name, each in vars(base).items() if type(each) is MemberDescriptorType}
+
+
+@lru_cache(maxsize=4096)
+def _cached_properties(cls: type[Any]) -> tuple[str, ...]:
+    return tuple(name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is cached_property)
+
+
+@lru_cache(maxsize=4096)
+def _is_record(cls: type[Any]) -> bool:
+    return cls is SimpleNamespace or any(hasattr(cls, mark) for mark in _RECORD_MARKS)
+
+
+@lru_cache(maxsize=4096)
+def _is_own(module: str, package: str) -> bool:
+    """True for a module in the workflow's package, or one that is neither installed nor part of Python or actorkit."""
+    top = str(module).partition(".")[0]
+    if top == "actorkit" or top in sys.stdlib_module_names:
+        return False
+    file = getattr(sys.modules.get(module), "__file__", None)
+    return top == package or (file is not None and {"site-packages", "dist-packages"}.isdisjoint(PurePath(file).parts))

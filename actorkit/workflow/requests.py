@@ -1,0 +1,157 @@
+"""Matches the outcomes of steps without declared arguments, such as closures and model requests, to what is asked.
+
+A request has two kinds of digests. Its *subjects* leave out what may differ on replay, such as timestamps, generated
+ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* digest leaves nothing out
+and may differ, unless the history has it at another place: then the steps have changed places.
+
+The digests of subjects are stored, so what they cover must never change. Pure.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+import re
+from collections import Counter
+from collections.abc import Iterable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from hashlib import blake2b
+from pathlib import PurePath
+from typing import Any, Final
+from uuid import UUID
+
+from actorkit.workflow.memory import Memory
+from actorkit.workflow.outcomes import Request, StepOutcome
+
+__all__ = ["Matcher", "fingerprint", "request_of"]
+
+_GENERATED: Final = re.compile(
+    r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
+    r"|\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:\d\d)?",
+    re.ASCII,
+)
+_EPOCH_MIN_S: Final = 1e9
+_DEPTH_MAX: Final = 50
+_VALUES_MAX: Final = 100_000
+
+
+def request_of(memory: Memory, subjects: Iterable[object], others: object = None) -> Request:
+    """Returns the request for values that a replay must not replace, and for ``others`` that it may."""
+    subjects = list(subjects)
+    exact = fingerprint(memory, [subjects, others], exact=True)
+    return Request(tuple(fingerprint(memory, each) for each in subjects), exact)
+
+
+def fingerprint(memory: Memory, value: object, *, exact: bool = False) -> bytes:
+    """Returns a digest of the data in any value, which is the same in every process and on every version of Python.
+
+    Unless ``exact``, all timestamps, durations, UUIDs and measured floats are alike, also within text.
+    """
+    try:
+        plain = _Reducer(memory, exact).plain(value, ())
+    except OverflowError:
+        plain = None
+    return blake2b(json.dumps(plain).encode(), digest_size=8).digest()
+
+
+class _Reducer:
+    """Turns a value into JSON. Raises ``OverflowError`` if it is too large to compare."""
+
+    def __init__(self, memory: Memory, exact: bool) -> None:
+        self._memory = memory
+        self._exact = exact
+        self._left = _VALUES_MAX
+
+    def plain(self, value: Any, within: tuple[int, ...]) -> object:
+        self._left -= 1
+        if self._left < 0:
+            raise OverflowError
+        if id(value) in within or len(within) > _DEPTH_MAX:
+            return None
+        contents = self._memory.contents(value)
+        if contents is None:
+            return self._atom(value)
+        within += (id(value),)
+        if isinstance(contents, list):
+            return [self.plain(each, within) for each in contents]
+        parts: Iterable[object] = contents
+        if isinstance(contents, dict):
+            defaults = None if isinstance(value, dict) else _defaults(value.__class__)
+            # A field that a deploy adds with a default changes nothing.
+            parts = [
+                [k, each] for k, each in contents.items() if defaults is None or not _is_usual(each, defaults.get(k))
+            ]
+        return sorted([self.plain(each, within) for each in parts], key=json.dumps)
+
+    def _atom(self, value: Any) -> object:
+        cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+        if issubclass(cls, enum.Enum):
+            return self._atom(value.value) or value.name
+        if issubclass(cls, (str, PurePath)):
+            return str(value) if self._exact else _GENERATED.sub("*", str(value))
+        if issubclass(cls, bytes):
+            data = value if self._exact or not value.isascii() else _GENERATED.sub("*", value.decode()).encode()
+            return blake2b(data, digest_size=16).hexdigest()
+        if issubclass(cls, int):
+            return hex(value)
+        if issubclass(cls, float):
+            is_measured = abs(value) >= _EPOCH_MIN_S or round(value, 3) != value
+            if is_measured and not self._exact:
+                return "*"
+            return hex(int(value)) if value.is_integer() else float.hex(value)
+        if issubclass(cls, (datetime, time, timedelta, UUID)):
+            return str(value) if self._exact else "*"
+        return str(value) if issubclass(cls, (date, Decimal)) else None
+
+
+def _is_usual(value: Any, default: object) -> bool:
+    cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+    if cls in (list, tuple, dict, set):
+        return not value
+    return value is default or (cls is type(default) and cls in (str, int, float, Decimal) and value == default)
+
+
+@lru_cache(maxsize=1024)
+def _defaults(record: Any) -> dict[str, Any]:
+    """The constant defaults of a record's fields. Factories are not called, because they may have effects."""
+    if dataclasses.is_dataclass(record):
+        return {field.name: field.default for field in dataclasses.fields(record)}
+    if hasattr(record, "__struct_defaults__"):
+        return dict(zip(record.__struct_fields__[::-1], record.__struct_defaults__[::-1], strict=False))
+    if hasattr(record, "__attrs_attrs__"):
+        return {field.name: field.default for field in record.__attrs_attrs__}
+    return {name: field.default for name, field in getattr(record, "model_fields", {}).items()}
+
+
+class Matcher:
+    """Compares the requests of one replay with those in the history."""
+
+    def __init__(self) -> None:
+        self._asked: dict[tuple[str, bytes], str] = {}
+        """The exact digests that differed from the history's, by the step's name, each with the first such step."""
+        self._stored: dict[tuple[str, bytes], str] = {}
+        """The history's side of those."""
+
+    def difference(self, outcome: StepOutcome, asked: Request) -> str | None:
+        """Says why a stored outcome does not answer what its step asks; ``None`` if it does."""
+        stored = outcome.request
+        if stored is None or stored == asked:
+            return None
+        old, new = Counter(stored.subjects), Counter(asked.subjects)
+        # To capture one more variable, or one fewer, is harmless.
+        if old - new and new - old:
+            return (
+                f"{outcome.key} is called with other arguments than the first time (the values that a closure "
+                "captures, or an agent's prompt, messages or tool call)"
+            )
+        if stored.exact == asked.exact:
+            return None
+        earlier = self._asked.get((outcome.name, stored.exact)) or self._stored.get((outcome.name, asked.exact))
+        if earlier is not None:
+            return f"{earlier} is called with other arguments than the first time: it has changed places with {outcome.key}"
+        self._asked.setdefault((outcome.name, asked.exact), outcome.key)
+        self._stored.setdefault((outcome.name, stored.exact), outcome.key)
+        return None

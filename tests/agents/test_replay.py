@@ -1,0 +1,433 @@
+"""An agent in a workflow answers as it does outside of one, also after a replay, or its run is held."""
+
+import asyncio
+import copy
+import enum
+import threading
+import uuid
+from collections import Counter, defaultdict, deque
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field
+from pydantic_ai import Agent, BinaryContent, ModelResponse, ModelRetry, RunContext, TextPart, ToolCallPart, ToolReturn
+from pydantic_ai.capabilities import AbstractCapability, durable_operation
+from pydantic_ai.models.function import FunctionModel
+
+from actorkit import HoldRun, Rejected, Run, step_key, workflow
+from actorkit.pydantic_ai import Durable, publish_text, record_messages
+from actorkit.pydantic_ai.changes import apply_changes, stored_changes
+from actorkit.workflow.memory import Memory, Snapshot
+from tests.agents.test_agents import agent_of, model
+from tests.workflow.kit import Approval, effects, no_effects, reaches
+from tests.workflow.test_channels import read
+
+__all__ = ["no_effects"]
+
+deployed = {}
+
+
+@workflow(name="agents-replayed")
+async def replayed(run: Run) -> str:
+    result = await deployed["body"]()
+    await run.wait(Approval)
+    return str(result)
+
+
+async def settled(run):
+    while (status := await run.status()).phase == "running":
+        await asyncio.sleep(0.1)
+    return status
+
+
+class Replay:
+    """Runs one function until the run waits, and replays it as another. Returns the result, or why the run is held."""
+
+    def __init__(self, actor_system):
+        self._actor_system = actor_system
+
+    async def __call__(self, before, after=None):
+        deployed["body"] = before
+        self.run = run = (await self._actor_system()).get(replayed, "r")
+        await run.start()
+        if (await settled(run)).phase == "waiting":
+            deployed["body"] = after or before
+            await run.signal(Approval())
+        return (await settled(run)).why or await run.result()
+
+
+@pytest.fixture
+def replay(actor_system):
+    return Replay(actor_system)
+
+
+def asking(agent, *prompts, **options):
+    async def body():
+        return [(await agent.run(prompt, **options)).output for prompt in prompts]
+
+    return body
+
+
+# ----------------------------------------------------------------------------------------------------------- requests
+
+
+def summarizer(max_length):
+    class Summary(BaseModel):
+        text: str = Field(max_length=max_length)
+
+    async def respond(messages, info):
+        text = messages[0].parts[-1].content
+        return ModelResponse([ToolCallPart("final_result", {"text": text if len(messages) == 1 else text[:3]})])
+
+    return agent_of(FunctionModel(respond), output_type=Summary)
+
+
+async def test_a_stricter_output_type_holds_the_run_and_a_rewind_gives_the_right_answers(replay):
+    why = await replay(asking(summarizer(9), "longer", "b"), asking(summarizer(3), "longer", "b"))
+    assert "a__model.request#2 is called with other arguments" in why
+    await replay.run.rewind("a__model.request#2")
+    assert await replay.run.result() == "[Summary(text='lon'), Summary(text='b')]"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (["a"], ["b"]),
+        (["a", "b"], ["b", "a"]),
+        ([str(uuid.UUID(int=n)) for n in (1, 2)], [str(uuid.UUID(int=n)) for n in (2, 1)]),
+        ([[BinaryContent(b"\xff", media_type="image/png")]], [[BinaryContent(b"\xfe", media_type="image/png")]]),
+    ],
+)
+async def test_another_prompt_holds_the_run(replay, before, after):
+    agent = agent_of(model())
+    assert "request#1 is called with other" in await replay(asking(agent, *before), asking(agent, *after))
+
+
+@pytest.mark.parametrize("option", ["deps", "instructions"])
+async def test_requests_that_differ_only_beside_the_prompt_cannot_change_places(replay, option):
+    agent = agent_of(model())
+
+    def in_order(tickets):
+        async def body():
+            return [(await agent.run("Summarize.", **{option: each})).output for each in tickets]
+
+        return body
+
+    assert "request#1 is called with other" in await replay(in_order("ab"), in_order("ba"))
+
+
+async def test_a_harmless_deploy_holds_no_run(replay):
+    async def look_up(order: int) -> str:
+        raise ModelRetry("no")
+
+    async def new_look_up(order: int, verbose: bool = False) -> str:
+        raise AssertionError
+
+    async def unused() -> None: ...
+
+    new_look_up.__name__ = "look_up"
+    calls = model(("look_up", {"order": 1}))
+    old = agent_of(calls, tools=[look_up], instructions="Be brief.", system_prompt="You help.")
+    new = agent_of(calls, tools=[new_look_up, unused], instructions="Be kind.", model_settings={"temperature": 0})
+    assert await replay(asking(old, "a", "b"), asking(new, "a", "b")) == "['m says no', 'm says no']"
+
+
+async def test_timestamps_and_generated_ids_hold_no_run(replay):
+    agent = agent_of(model(), instructions=lambda: f"It is {datetime.now(UTC):%c %f}.")
+
+    async def body():
+        first = await agent.run(f"Request {uuid.uuid4()} at {datetime.now(UTC)}")
+        second = await agent.run("Go on.", message_history=first.all_messages())
+        await record_messages(second)
+        return second.output
+
+    assert await replay(body) == "m says Go on."
+
+
+async def test_outcomes_without_a_request_are_matched_by_position(actor_system, monkeypatch):
+    agent, run = agent_of(model()), (await actor_system()).get(replayed, "r")
+    with monkeypatch.context() as released:
+        released.setattr("actorkit.pydantic_ai.durable.request_for", lambda *_: None)
+        deployed["body"] = asking(agent, "a")
+        await run.start()
+        await reaches(run, "waiting")
+    deployed["body"] = asking(agent, "reworded")
+    await run.signal(Approval())
+    assert await run.result() == "['m says a']"
+
+
+async def test_after_a_rewind_a_tool_call_with_other_arguments_has_another_key(replay):
+    async def refund(order: int) -> str:
+        keys.append(step_key())
+        return "ok"
+
+    keys = []
+    old, new = (agent_of(model(("refund", {"order": n})), tools=[refund]) for n in (1, 2))
+    await replay(asking(old, "a"), asking(new, "b"))
+    await replay.run.rewind("a__model.request#1")
+    await replay.run.result()
+    assert len(set(keys)) == 2
+
+
+# --------------------------------------------------------------------------------------------------------------- deps
+
+
+class Size(enum.Enum):
+    LARGE = 1
+
+
+class Item(BaseModel):
+    name: str = Field(alias="itemName")
+    size: Size = Size.LARGE
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class Tag(msgspec.Struct, frozen=True):
+    name: str
+
+
+@dataclass(slots=True, frozen=True)
+class Slotted:
+    names: list[str]
+
+
+class Notes:
+    def __init__(self):
+        self._lines = []
+
+    def __repr__(self):
+        return f"Notes({self._lines})"
+
+
+@dataclass
+class Cart:
+    items: list[Any] = field(default_factory=list)
+    total: int = 0
+    more: dict[Any, Any] = field(default_factory=lambda: {"a": 1, "b": 2})
+    notes: Notes = field(default_factory=Notes)
+    lock: Any = field(default_factory=threading.Lock, repr=False)
+
+
+def calling(tool, times=1, deps=Cart):
+    """A function whose agent calls the tool that often at once, and which returns the ``deps`` as text."""
+
+    async def respond(messages, info):
+        calls = [ToolCallPart(tool.__name__, {}, f"call-{n}") for n in range(times)]
+        return ModelResponse(calls if len(messages) == 1 else [TextPart("done")])
+
+    agent = agent_of(FunctionModel(respond), tools=[tool], attempts=2)
+
+    async def body():
+        cart = deps()
+        try:
+            result = await agent.run("hi", deps=cart, metadata={"calls": 0})
+        except Rejected:
+            return f"rejected {cart}"
+        return f"{cart} {result.metadata}"
+
+    return body
+
+
+async def adds_values(ctx: RunContext[Cart]) -> None:
+    moment = datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Oslo"))
+    ctx.deps.items += [Item(itemName="tea"), Point(1), Tag("t"), Slotted(["s"]), Decimal("1.50"), moment, Path("p")]
+    ctx.deps.items += [Counter("aa"), defaultdict(list, a=[1]), deque([1], 2), {1}, frozenset({(1, 2)}), Notes()]
+    ctx.deps.notes._lines.append("private")
+    ctx.deps.more["a"] = ctx.deps.more.pop("a")
+    ctx.metadata["calls"] += 1
+
+
+async def counts(ctx: RunContext[Cart]) -> None:
+    ctx.deps.total += 1
+    await asyncio.sleep(5 - ctx.deps.total)
+    ctx.deps.items.append((ctx.tool_call_id, ctx.deps.total))
+
+
+async def rejects(ctx: RunContext[Cart]) -> None:
+    ctx.deps.total += 1
+    raise Rejected("no")
+
+
+async def asks_again(ctx: RunContext[Cart]) -> None:
+    ctx.deps.total += 1
+    raise ModelRetry("again")
+
+
+async def connects(ctx: RunContext[Cart]) -> None:
+    ctx.deps.notes._connection = threading.Lock()
+
+
+@pytest.mark.parametrize(
+    ("tool", "times"), [(adds_values, 2), (counts, 3), (rejects, 1), (asks_again, 1), (connects, 1)]
+)
+async def test_a_replay_has_the_changes_that_tools_have_made(replay, tool, times):
+    body = calling(tool, times)
+    assert await replay(body) == await body()
+
+
+async def test_the_changes_of_a_failed_attempt_are_taken_back(replay):
+    async def flaky(ctx: RunContext[Cart]) -> None:
+        ctx.deps.items.append("tea")
+        effects.append("tried")
+        if len(effects) == 1:
+            raise OSError("down")
+
+    assert "items=['tea']" in await replay(calling(flaky))
+
+
+async def test_the_changes_of_a_cancelled_tool_are_taken_back(replay):
+    async def slow(ctx: RunContext[Cart]) -> None:
+        ctx.deps.total += 1
+        await asyncio.sleep(60)
+
+    async def body():
+        cart = Cart()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(calling(slow, deps=lambda: cart)(), 5)
+        effects.append(cart.total)
+
+    await replay(body)
+    assert effects == [0, 0]
+
+
+async def test_a_change_that_cannot_be_stored_holds_the_run(replay):
+    async def locks(ctx: RunContext[Cart]) -> None:
+        ctx.deps.items.append(threading.Lock())
+
+    assert "has changed `deps.items`, and the change cannot be stored" in await replay(calling(locks))
+
+
+async def test_other_deps_on_replay_hold_the_run(replay):
+    why = await replay(calling(asks_again), calling(asks_again, deps=lambda: Cart(total=7)))
+    assert "`deps`, which holds something else on replay" in why
+
+
+async def test_a_replay_leaves_global_state_in_deps_alone(replay):
+    async def logs(ctx: RunContext[Cart]) -> None:
+        ctx.deps.items.append("called")
+
+    def deps():
+        effects.append("began")
+        return Cart(effects)
+
+    await replay(calling(logs, deps=deps))
+    assert effects == ["began", "called", "began"]
+
+
+async def test_a_tool_can_hold_the_run(replay):
+    async def revoked() -> None:
+        raise HoldRun("the key is revoked")
+
+    assert "the key is revoked" in await replay(calling(revoked))
+
+
+def reachable(value, found):
+    if isinstance(value, list | dict | Cart) and all(value is not each for each in found):
+        found.append(value)
+        for each in value if isinstance(value, list) else (value if isinstance(value, dict) else vars(value)).values():
+            reachable(each, found)
+    return found
+
+
+def shape(cart):
+    """The contents of every object, with the objects in them as numbers."""
+    found = reachable(cart, [])
+    numbers = {id(each): f"#{n}" for n, each in enumerate(found)}
+    parts = [enumerate(x) if isinstance(x, list) else (x if isinstance(x, dict) else vars(x)).items() for x in found]
+    return [[(key, numbers.get(id(each), each)) for key, each in some] for some in parts]
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.lists(st.lists(st.tuples(*[st.integers(0, 20)] * 3), max_size=6), max_size=4))
+def test_stored_changes_give_the_same_objects_whatever_moves_or_is_shared(steps):
+    live = Cart(notes=None, lock=None)
+    replica, memory = copy.deepcopy(live), Memory(None)
+    for edits in steps:
+        snapshot = Snapshot(memory, [("deps", live)], objects=True)
+        for where, how, what in edits:
+            found = reachable(live, [])
+            target, values = found[where % len(found)], [what, str(what), [], {}, *found]
+            value, key = values[what % len(values)], "abc"[how % 3]
+            if isinstance(target, list):
+                target[how % 3 : how % 4] = [value] * (how % 2)
+            elif (items := target if isinstance(target, dict) else vars(target)) is not None and how % 2:
+                items[key] = value
+            else:
+                items.pop(key, None)
+        if changes := stored_changes(memory, snapshot):
+            apply_changes(memory, {"deps": replica}, changes)
+        assert [sorted(each, key=str) for each in shape(replica)[:1]] == [sorted(shape(live)[0], key=str)]
+        assert shape(replica)[1:] == shape(live)[1:]
+
+
+# ------------------------------------------------------------------------------------------------ results and streams
+
+
+class Invoice(BaseModel):
+    total_due: Decimal = Field(serialization_alias="totalDue")
+
+
+PNG = BinaryContent(b"\x89PNG\xff", media_type="image/png")
+INVOICE = Invoice(total_due=Decimal("1.50"))
+RESULTS = [
+    INVOICE,
+    [INVOICE, PNG],
+    {"a": (INVOICE, PNG)},
+    ToolReturn(INVOICE, content=[PNG]),
+    b"text",
+    b"\xff",
+    {1: 2.0},
+]
+
+
+async def test_the_model_gets_the_same_tool_results_as_outside_of_a_workflow(replay):
+    async def respond(messages, info):
+        if len(messages) == 1:
+            return ModelResponse([ToolCallPart("get", {"n": n}, f"call-{n}") for n in range(len(RESULTS))])
+        parts = [part for part in messages[-1].parts if part.part_kind == "tool-return"]
+        return ModelResponse([TextPart(repr([(p.model_response_str(), [f.data for f in p.files]) for p in parts]))])
+
+    async def get(n: int) -> Any:
+        return RESULTS[n]
+
+    body = asking(agent_of(FunctionModel(respond), tools=[get]), "hi")
+    outside = str(await body())
+    assert await replay(body) == outside
+    assert outside.count("totalDue") == 4
+
+
+class Quota(BaseModel):
+    left: int = Field(0, alias="tokensLeft")
+
+
+@dataclass
+class Quotas(AbstractCapability[Any]):
+    @durable_operation("read")
+    async def read(self, ctx: RunContext[Any], tenant: str) -> Quota:
+        return Quota(tokensLeft=7)
+
+    async def before_run(self, ctx):
+        effects.append((await self.read(ctx, ctx.deps)).left)
+
+
+async def test_the_operation_of_a_capability_keeps_aliased_fields_and_is_matched_by_its_arguments(replay):
+    agent = Agent(model(), name="a", capabilities=[Quotas(id="quotas"), Durable()])
+    why = await replay(asking(agent, "hi", deps="ann"), asking(agent, "hi", deps="bob"))
+    assert "quotas.read#1 is called with other arguments" in why
+    assert effects == [7, "m 0"]
+
+
+async def test_a_handler_that_is_given_to_one_run_publishes_the_text_once(replay):
+    await replay(asking(agent_of(model()), "hi", event_stream_handler=publish_text))
+    assert "".join(await read(replay.run)) == "m says hi "
