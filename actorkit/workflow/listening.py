@@ -2,6 +2,9 @@
 
 A reader long-polls the run's owner for the parts after an offset. The owner answers as soon as there are any, or after
 a timeout. So it keeps no state for readers that have gone.
+
+Each answer has a *life*, which the reader sends back. It names the newest cut of the channel and the attempt that is
+publishing, so the owner can tell which of the reader's parts may have been replaced.
 """
 
 from __future__ import annotations
@@ -17,25 +20,19 @@ from actorkit.errors import CallError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import HANDLERS, RunHistory, Situation
-from actorkit.workflow.parts import Cursor, Part, Tail, decode_part
-from actorkit.workflow.records import PartsPublished
+from actorkit.workflow.history import HANDLERS, Situation
+from actorkit.workflow.parts import Cursor, Cut, Part, Position, Tail, decode_part
+from actorkit.workflow.stored_parts import PAGE_MAX_BYTES, stored_page
 
 __all__ = ["Listening"]
 
-_PAGE_MAX_BYTES: Final = 1 << 18
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
 """The longest wait for new parts before the listener asks again."""
 _AGAIN_S: Final = 0.1
-_PAGE_EVENTS: Final = 1_000
-_FIRST_SPAN_EVENTS: Final = 64
-
-_codec: Final = entity_type_of(RunHistory).codec
 
 
 class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -60,7 +57,7 @@ class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run
     ended: bool = False
     channel: str = ""
     stored: int = -1
-    """The number of stored parts, which are final; -1: unknown."""
+    """The number of stored parts, which only a rewind can change; -1: unknown."""
 
 
 class ActiveRuns(Protocol):
@@ -87,27 +84,65 @@ class Listening:
         remoting.register(PartsAsked, self._is_asked)
         remoting.register(PartsTold, self._is_told)
 
-    async def listen(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[Part]:
-        """Yields the parts of a channel from that offset on until the run has ended. Waits for the run to start."""
-        async for first, parts in self.pages(pid, offset, channel):
-            for number, part in enumerate(parts, first):
-                yield Part(number, decode_part(part))
+    async def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
+        """Yields the parts of a channel from that position on until the run has ended. Waits for the run to start.
 
-    async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
-        """Yields an offset with the encoded parts that replace everything from there on, until the run has ended."""
-        cursor, life = Cursor(offset), ""
+        Only a part can make the reader drop others. So if parts are withdrawn and no new ones come, the last remaining
+        part is delivered again, or a placeholder if there is none.
+        """
+        stream, cursor, life, held = str(pid), Cursor(start.offset, start.confirmed), start.life, start.offset
+        empty: str | bytes = ""
+        repeats = False
         while True:
-            self._number += 1
-            told = await self._ask(PartsAsked(self._number, str(pid), cursor.offset, life, channel, cursor.confirmed))
-            # A node of the previous release knows no channels, and answers for the unnamed one.
-            if told is None or told.channel != channel:
-                await asyncio.sleep(_AGAIN_S)
-                continue
+            asked = cursor.offset
+            told, first, parts = await self._next(stream, channel, cursor, life)
+            if told.ended and not life and not told.parts:
+                # A bare offset beyond the end does not prove that the reader has any parts.
+                return
             life = told.life
-            stored = told.first + len(told.parts) if told.stored < 0 else told.stored
-            yield cursor.advance(told.first, told.parts, stored)
+            for offset, data in enumerate(parts, first):
+                held = offset + 1
+                part = _part(offset, decode_part(data), Position(held, min(cursor.confirmed, held), life))
+                empty = b"" if isinstance(part.value, bytes) else ""
+                yield part
+            end = first + len(parts)
+            is_quiet, is_removed = not told.parts and told.first == asked, repeats and told.first > asked
+            repeats = False
+            if held > end and (told.ended or is_quiet or is_removed):
+                if end and not is_removed:
+                    cursor.step_back()
+                    repeats = True
+                    continue
+                held, part = end, _part(end, empty, Position(end, min(cursor.confirmed, end), life))
+                part.is_placeholder = True
+                yield part
             if told.ended:
                 return
+
+    async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
+        """Yields encoded parts until the run has ended, each page with the number of earlier parts that remain."""
+        cursor, life, held, skipped = Cursor(offset), "", 0, 0
+        while True:
+            told, first, parts = await self._next(str(pid), channel, cursor, life)
+            # Retention may have removed parts.
+            life, skipped = told.life, min(max(skipped, first - held), first)
+            held = first - skipped + len(parts)
+            yield first - skipped, parts
+            if told.ended:
+                return
+
+    async def _next(
+        self, stream: str, channel: str, cursor: Cursor, life: str
+    ) -> tuple[PartsTold, int, Sequence[bytes]]:
+        """Waits for the next answer. Returns it with an offset and the parts that replace everything from there on."""
+        while True:
+            self._number += 1
+            told = await self._ask(PartsAsked(self._number, stream, cursor.offset, life, channel, cursor.confirmed))
+            # A node of release 7f5fd7a knows no channels, and answers for the unnamed one.
+            if told is not None and told.channel == channel:
+                stored = told.first + len(told.parts) if told.stored < 0 else told.stored
+                return told, *cursor.advance(told.first, told.parts, stored)
+            await asyncio.sleep(_AGAIN_S)
 
     async def _ask(self, asked: PartsAsked) -> PartsTold | None:
         shard, number = self._region.shard_of(asked.stream), asked.number
@@ -174,61 +209,46 @@ class Listening:
         call: Call[Situation] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
         situation = await call
         published = situation.channels.get(channel, (0, 0))[0] if channel else situation.published
-        tail = self.source.tail(stream, channel)
-        stored = published if tail is None else tail.first
-        life = "" if tail is None else tail.life
-        offset = asked.offset
+        cuts = [cut for cut in situation.cuts if cut.channel == channel]
+        has_ended = bool(situation.began_at) and situation.is_over
+        tail = None if has_ended else self.source.tail(stream, channel)
+        life, offset = _life(cuts, tail), asked.offset
         if asked.life != life or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another drive.
-            offset = min(offset, stored, offset if asked.confirmed < 0 else asked.confirmed)
+            offset = min(offset, published, offset if asked.confirmed < 0 else asked.confirmed)
+            offset = min([offset, *(cut.offset for cut in _cuts_since(asked.life, cuts))])
         parts: list[bytes] = []
-        if offset < stored:
-            offset, parts = await self._stored(stream, channel, offset, situation.version)
+        if offset < published:
+            offset, parts = await stored_page(self.journal, stream, channel, offset, situation.version, cuts)
             # Retention may have removed them all.
-            offset = offset if parts else stored
-        if offset + len(parts) >= stored and tail is not None and (tail.first, tail.life) == (stored, life):
-            parts += _page(tail.parts, offset + len(parts) - stored)
-        ended = bool(situation.began_at) and situation.is_over and offset + len(parts) >= published
+            offset = offset if parts else published
+        # The parts from ``published`` to ``tail.first`` are on their way to the journal. Their commit wakes the reader.
+        if tail is not None and offset + len(parts) >= tail.first and _life(cuts, tail) == life:
+            parts += _page(tail.parts, offset + len(parts) - tail.first)
+        ended = has_ended and offset + len(parts) >= published
         return PartsTold(asked.number, offset, tuple(parts), life, ended, channel, published)
 
-    async def _stored(self, stream: str, channel: str, offset: int, version: int) -> tuple[int, list[bytes]]:
-        """A page of the stored parts from that offset on, and its offset, which is later if retention has removed
-        parts. The search starts at the newest events."""
-        span = _FIRST_SPAN_EVENTS
-        while True:
-            after = max(version - span, 0)
-            first, found = await self._read(stream, channel, offset, after)
-            if found or not after:
-                return first, found
-            span *= 8
 
-    async def _read(self, stream: str, channel: str, offset: int, after: int) -> tuple[int, list[bytes]]:
-        """The same from the events after a sequence number. Empty if the part at ``offset`` is not among them."""
-        found: list[bytes] = []
-        size, is_whole = 0, not after
-        while (page := await self.journal.read_events(stream, after=after, limit=_PAGE_EVENTS)).sequences:
-            after = page.sequences[-1]
-            for kind, payload in zip(page.kinds, page.payloads, strict=True):
-                if kind[0] != PartsPublished.event_name:
-                    continue
-                event: PartsPublished = _codec.decode(*kind, payload)
-                if event.channel == channel:
-                    skip = offset + len(found) - event.first
-                    if skip < 0 and (found or not is_whole):
-                        return offset, found
-                    offset = event.first if skip < 0 else offset
-                    new = (event.channel_parts if channel else event.parts)[max(skip, 0) :]
-                    found += new
-                    size += sum(map(len, new))
-                    if size >= _PAGE_MAX_BYTES:
-                        return offset, found
-        return offset, found
+def _life(cuts: Sequence[Cut], tail: Tail | None) -> str:
+    return f"{cuts[-1].at if cuts else 0}_{'' if tail is None else tail.life}"
+
+
+def _cuts_since(life: str, cuts: Sequence[Cut]) -> list[Cut]:
+    """The cuts that are newer than a life. A new reader, or one that an earlier release has served, has missed none."""
+    at, found, _ = life.partition("_")
+    return [cut for cut in cuts if cut.at > int(at)] if found and at.isdecimal() else []
+
+
+def _part(offset: int, value: object, after: Position) -> Part:
+    part = Part(offset, value)
+    part.resume_token = after.token
+    return part
 
 
 def _page(parts: list[bytes], start: int) -> list[bytes]:
     """The parts from that index on that fit into one answer."""
     end, size = start, 0
-    while end < len(parts) and size < _PAGE_MAX_BYTES:
+    while end < len(parts) and size < PAGE_MAX_BYTES:
         size += len(parts[end])
         end += 1
     return parts[start:end]

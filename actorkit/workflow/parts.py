@@ -3,13 +3,17 @@
 A part is shown at once, and stored when the step that published it has ended. An interrupted step starts again and may
 publish something else. Its parts then come from an earlier offset on, and replace those that came before. That is why
 only one step at a time publishes in a channel, and why each channel has its own offsets.
+
+Stored parts are final, unless the run is rewound. A rewind *cuts* each channel at the first part that depends on a
+dropped outcome. To find that part, parts are stored with *marks*.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -20,29 +24,101 @@ __all__ = [
     "ChannelParts",
     "Channels",
     "Cursor",
+    "Cut",
+    "Mark",
     "Part",
+    "Position",
     "Tail",
     "TooManyParts",
     "checked_channel",
     "decode_part",
     "encode_part",
+    "position_after",
+    "with_cut",
 ]
 
 _PART_MAX_BYTES: Final = 1 << 16
 _STEP_MAX_BYTES: Final = 1 << 24
 _CHANNELS_MAX: Final = 256
 _CHANNEL_MAX_CHARS: Final = 128
+_MARKS_MAX: Final = 10_000
+"""This many marks fit into an event beside its parts."""
+_OFFSET_MAX: Final = 1 << 62
+_LIFE_MAX_CHARS: Final = 100
+_OFFSET: Final = re.compile(r"-?[0-9]{1,19}")
+_TOKEN: Final = re.compile(rf"([0-9]{{1,18}})-([0-9]{{1,18}})-([!-~]{{0,{_LIFE_MAX_CHARS}}})")
 
 decode_part: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
 
-class Part(NamedTuple):
-    """A chunk of a run's streamed output. It replaces all earlier parts of its channel from its offset on."""
+Mark: TypeAlias = tuple[int, int, int]
+"""Describes consecutive parts: the number of outcomes that they depend on, their own number, and how many of them the
+workflow function has published."""
 
+
+class _Pair(NamedTuple):
     offset: int
-    """The part's number within its channel, from 0."""
     value: Any
-    """The published value."""
+
+
+class Part(_Pair):
+    """A chunk of a run's streamed output. It replaces all earlier parts of its channel from its offset on.
+
+    A part unpacks and compares as the tuple `(offset, value)`.
+
+    Attributes:
+        offset: The part's number within its channel, from 0.
+        value: The published value.
+    """
+
+    resume_token = ""
+    """Pass this text as `parts(after=...)` to continue after this part, also across a retry or a rewind."""
+    is_placeholder = False
+    """True if the reader's parts from `offset` on were withdrawn and nothing replaces them. `value` is then empty."""
+
+
+class Position(NamedTuple):
+    """Where a reader stands in a channel."""
+
+    offset: int = 0
+    """The offset to read next."""
+    confirmed: int = 0
+    """The reader's parts before this offset were stored."""
+    life: str = ""
+    """Names the version of the channel that the reader has read; empty: unknown."""
+
+    @property
+    def token(self) -> str:
+        return f"{self.offset}-{self.confirmed}-{self.life[:_LIFE_MAX_CHARS]}"
+
+
+def position_after(after: object) -> Position:
+    """The position after an offset or a resume token. Raises ``ValueError`` if it is neither."""
+    if isinstance(after, str):
+        if (token := _TOKEN.fullmatch(after)) and int(token[2]) <= int(token[1]):
+            return Position(int(token[1]), int(token[2]), token[3])
+        if not after or _OFFSET.fullmatch(after):
+            after = int(after or -1)
+    if not isinstance(after, int):
+        raise ValueError(f"Cannot read parts after {repr(after)[:200]}. Pass the resume_token or the offset of a part.")
+    offset = min(max(after + 1, 0), _OFFSET_MAX)
+    return Position(offset, offset)
+
+
+class Cut(msgspec.Struct, frozen=True):
+    """A rewind has dropped the stored parts of a channel from an offset on."""
+
+    channel: str
+    offset: int
+    said: int
+    """The number of remaining parts that the current workflow function has published."""
+    at: int = 0
+    """The sequence of the last event before the rewind."""
+
+
+def with_cut(cuts: tuple[Cut, ...], cut: Cut) -> tuple[Cut, ...]:
+    """Adds a cut, and drops those that it covers. So the offsets of each channel's cuts ascend."""
+    return (*(each for each in cuts if each.channel != cut.channel or each.offset < cut.offset), cut)
 
 
 class ChannelParts(msgspec.Struct, frozen=True):
@@ -52,6 +128,7 @@ class ChannelParts(msgspec.Struct, frozen=True):
     parts: tuple[bytes, ...]
     said: int
     """The number of these parts that the workflow function itself has published."""
+    marks: tuple[Mark, ...] = ()
 
 
 class ChannelBusy(RuntimeError):
@@ -82,37 +159,62 @@ def checked_channel(channel: object) -> str:
 class Tail:
     """The parts of one channel that are not stored yet."""
 
-    __slots__ = ("_begun", "_changed", "_later", "_replayed", "_said", "_size", "_source", "first", "life", "parts")
+    __slots__ = (
+        "_begun",
+        "_changed",
+        "_drive",
+        "_later",
+        "_marks",
+        "_replayed",
+        "_size",
+        "_source",
+        "_taken_back",
+        "first",
+        "parts",
+    )
 
-    def __init__(self, first: int, said: int, life: str, changed: Callable[[], None]) -> None:
+    def __init__(self, first: int, said: int, drive: str, changed: Callable[[], None]) -> None:
         """``first`` parts are stored. The current workflow function has published ``said`` of them."""
         self.first = first
-        """The offset of the first of them."""
-        self.life = life
-        """Changes whenever parts are taken back."""
+        """The offset of the first of them. The parts before it are stored, or on their way to the journal."""
         self.parts: list[bytes] = []
+        self._drive = drive
+        self._taken_back = 0
         self._changed = changed
         self._replayed = said
         """The number of stored parts that the function will publish again during its replay."""
-        self._said = 0
-        """The number of the function's parts in ``parts`` and ``_later``."""
+        self._marks: list[Mark] = []
+        """The marks of the storable parts."""
         self._source = ""
         """The step that publishes."""
         self._size = 0
         """The bytes that this step has published."""
         self._begun = 0
         """The index in ``parts`` of this step's first part."""
-        self._later: list[bytes] = []
-        """The parts that the function has published meanwhile."""
+        self._later: list[tuple[bytes, int]] = []
+        """The parts that the function has published meanwhile, each with the number of outcomes before it."""
 
-    def say(self, part: bytes) -> None:
-        """Adds a part from the workflow function."""
+    @property
+    def life(self) -> str:
+        """Changes whenever parts are taken back."""
+        return f"{self._drive}.{self._taken_back}"
+
+    def say(self, part: bytes, told: int) -> None:
+        """Adds a part that the workflow function has published after ``told`` outcomes."""
         if self._replayed:
             self._replayed -= 1
-            return
-        self._said += 1
-        (self._later if self._source else self.parts).append(part)
-        self._changed()
+        elif self._source:
+            self._later.append((part, told))
+        else:
+            self.parts.append(part)
+            self._mark(told, 1, 1)
+            self._changed()
+
+    def _mark(self, told: int, count: int, said: int) -> None:
+        if self._marks and self._marks[-1][0] == told:
+            _, earlier, earlier_said = self._marks.pop()
+            count, said = count + earlier, said + earlier_said
+        self._marks.append((told, count, said))
 
     def publish(self, source: str, part: bytes) -> None:
         """Adds a part from a step. Raises ``ChannelBusy`` while another step publishes: their parts would mix."""
@@ -134,18 +236,20 @@ class Tail:
         if source == self._source and len(self.parts) > self._begun + keep:
             self._size -= sum(map(len, self.parts[self._begun + keep :]))
             del self.parts[self._begun + keep :]
-            self.life += "'"
+            self._taken_back += 1
             self._changed()
 
-    def ended(self, source: str, *, again: bool) -> None:
-        """Ends the parts of a step; ``again``: it starts again, and they do not count."""
+    def ended(self, source: str, told: int, *, again: bool) -> None:
+        """Ends the parts of a step, whose outcome follows ``told`` others; ``again``: they do not count."""
         if source != self._source:
             return
         if again:
             self.take_back(source, 0)
-        self._source = ""
-        self.parts += self._later
-        self._later = []
+        if len(self.parts) > self._begun:
+            self._mark(told + 1, len(self.parts) - self._begun, 0)
+        self._source, later, self._later = "", self._later, []
+        for each in later:
+            self.say(*each)
         self._changed()
 
     @property
@@ -153,19 +257,21 @@ class Tail:
         """The number of parts that no running step can take back."""
         return self._begun if self._source else len(self.parts)
 
-    def store(self) -> tuple[tuple[bytes, ...], int]:
-        """Removes and returns the parts that can be stored, with the number of them that came from the function."""
-        count, said = self.storable, self._said - len(self._later)
+    def store(self, channel: str) -> ChannelParts:
+        """Removes and returns the next parts that can be stored."""
+        marks, self._marks = self._marks[:_MARKS_MAX], self._marks[_MARKS_MAX:]
+        _, counts, said = zip(*marks, strict=True)
+        count = sum(counts)
         stored, self.parts = self.parts[:count], self.parts[count:]
         self.first += count
-        self._begun, self._said = 0, len(self._later)
-        return tuple(stored), said
+        self._begun -= count
+        return ChannelParts(channel, tuple(stored), sum(said), tuple(marks))
 
 
 class Channels:
     """The tails of one run in memory. A channel gets its tail with its first part."""
 
-    __slots__ = ("_life", "changed", "stored", "tails")
+    __slots__ = ("_life", "changed", "stored", "tails", "told")
 
     def __init__(self, life: str, changed: Callable[[str | None], None]) -> None:
         self._life = life
@@ -174,6 +280,8 @@ class Channels:
         self.stored: Mapping[str, tuple[int, int]] = {}
         """``first`` and ``said`` of each channel, as of the beginning of the drive."""
         self.tails: dict[str, Tail] = {}
+        self.told: Callable[[], int] = int
+        """Returns the number of outcomes that the workflow function has received."""
 
     def tail(self, channel: str) -> Tail:
         """Returns the tail to publish in. Raises ``TooManyParts`` if the run has too many channels."""
@@ -187,7 +295,7 @@ class Channels:
 
     def say(self, part: bytes, channel: str) -> None:
         """Adds a part from the workflow function."""
-        self.tail(channel).say(part)
+        self.tail(channel).say(part, self.told())
 
     def take_back(self, source: str) -> None:
         """Drops the parts of a running step in all channels."""
@@ -197,7 +305,7 @@ class Channels:
     def ended(self, source: str, *, again: bool) -> None:
         """Ends the parts of a step in all channels."""
         for tail in self.tails.values():
-            tail.ended(source, again=again)
+            tail.ended(source, self.told(), again=again)
 
     @property
     def storable(self) -> bool:
@@ -205,7 +313,11 @@ class Channels:
 
     def store(self) -> tuple[ChannelParts, ...]:
         """Removes and returns all parts that can be stored."""
-        return tuple([ChannelParts(name, *tail.store()) for name, tail in self.tails.items() if tail.storable])
+        stored: list[ChannelParts] = []
+        for name, tail in self.tails.items():
+            while tail.storable:
+                stored.append(tail.store(name))
+        return tuple(stored)
 
 
 class Cursor:
@@ -215,31 +327,38 @@ class Cursor:
     they are read again, and delivered again only if they differ.
     """
 
-    __slots__ = ("_unconfirmed", "confirmed", "offset")
+    __slots__ = ("_known", "_known_from", "confirmed", "offset")
 
-    def __init__(self, offset: int) -> None:
+    def __init__(self, offset: int, confirmed: int | None = None) -> None:
         self.offset = offset
         """The offset to read next."""
-        self.confirmed = offset
-        """The delivered parts before this offset are final."""
-        self._unconfirmed: list[bytes] = []
-        """The delivered parts from ``confirmed`` on."""
+        self.confirmed = offset if confirmed is None else confirmed
+        """The delivered parts before this offset were stored."""
+        self._known: list[bytes] = []
+        """The parts that this cursor has delivered and that are not confirmed."""
+        self._known_from = offset
+
+    def step_back(self) -> None:
+        """Has the last part read and delivered again."""
+        self.offset -= 1
+        self.confirmed, self._known_from = min(self.confirmed, self.offset), min(self._known_from, self.offset)
+        del self._known[self.offset - self._known_from :]
 
     def advance(self, first: int, parts: Sequence[bytes], stored: int) -> tuple[int, Sequence[bytes]]:
         """Takes parts from offset ``first`` on, and the number of stored parts. Returns those to deliver, likewise."""
         # A later offset than was asked for means that retention has removed the parts before it.
-        if first < self.confirmed or first > self.confirmed + len(self._unconfirmed):
-            self.confirmed, self._unconfirmed = first, []
-        held, start, end = self._unconfirmed, first - self.confirmed, first + len(parts)
-        delivered = self.confirmed + len(held)
+        if not self._known_from <= first <= self._known_from + len(self._known):
+            self._known_from, self._known = first, []
+        held, start, end = self._known, first - self._known_from, first + len(parts)
+        delivered = self._known_from + len(held)
         known = held[start : start + len(parts)]
         if list(parts[: len(known)]) == known and (end >= delivered or end < stored):
             first, parts = delivered, parts[len(known) :]
         else:
             del held[start:]
         held += parts
-        self.offset = end
-        if (final := min(stored, end) - self.confirmed) > 0:
-            del held[:final]
-            self.confirmed += final
+        self.offset, self.confirmed = end, min(stored, end)
+        if self.confirmed > self._known_from:
+            del held[: self.confirmed - self._known_from]
+            self._known_from = self.confirmed
         return first, parts

@@ -1,0 +1,103 @@
+"""Reads the stored parts of a run from the journal: a page for a reader, and the cuts for a rewind."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from typing import Any, Final
+
+from actorkit.journal.protocols import Journal
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.workflow.history import RunHistory, Situation
+from actorkit.workflow.parts import Cut
+from actorkit.workflow.records import PartsPublished, Rewound, Told
+
+__all__ = ["PAGE_MAX_BYTES", "planned_cuts", "stored_page"]
+
+PAGE_MAX_BYTES: Final = 1 << 18
+_PAGE_EVENTS: Final = 1_000
+_FIRST_SPAN_EVENTS: Final = 64
+
+_codec: Final = entity_type_of(RunHistory).codec
+
+
+async def stored_page(
+    journal: Journal, stream: str, channel: str, offset: int, version: int, cuts: Sequence[Cut]
+) -> tuple[int, list[bytes]]:
+    """A page of a channel as of a version, from an offset on. ``cuts`` are those of the channel.
+
+    Returns the parts with their offset, which is later if retention has removed parts.
+    """
+    span = _FIRST_SPAN_EVENTS
+    while True:
+        # Most readers are near the end, so the search starts at the newest events.
+        after = max(version - span, 0)
+        found: list[bytes] = []
+        first, size = offset, 0
+        async with aclosing(_events(journal, stream, after, version, PartsPublished.event_name)) as events:
+            async for sequence, event in events:
+                parts = _remaining(event, sequence, cuts) if event.channel == channel else ()
+                if not parts:
+                    continue
+                if event.first > first + len(found):
+                    if found or after:
+                        break
+                    first = event.first
+                new = parts[first + len(found) - event.first :]
+                found += new
+                size += sum(map(len, new))
+                if size >= PAGE_MAX_BYTES:
+                    break
+        if found or not after:
+            return first, found
+        span *= 8
+
+
+def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tuple[bytes, ...]:
+    """The parts of an event that no later rewind has dropped."""
+    parts = event.channel_parts or event.parts
+    cut = next((cut for cut in cuts if cut.at >= sequence), None)
+    return parts if cut is None else parts[: max(cut.offset - event.first, 0)]
+
+
+async def planned_cuts(journal: Journal, stream: str, situation: Situation, keep: int) -> tuple[Cut, ...]:
+    """The cuts that remove all parts that depend on more than ``keep`` outcomes of the current history."""
+    cuts: dict[str, Cut] = {}
+    said, marked_until, told = Counter[str](), Counter[str](), 0
+    names = PartsPublished.event_name, Told.event_name, Rewound.event_name
+    async for _, event in _events(journal, stream, situation.began_at, situation.version, *names):
+        if isinstance(event, Told):
+            told += event.count
+        elif isinstance(event, Rewound):
+            told = event.keep
+            for cut in event.cuts:
+                said[cut.channel], marked_until[cut.channel] = cut.said, cut.offset
+            if event.keep <= keep:
+                # The parts that this earlier rewind has left stay.
+                cuts.clear()
+        elif event.first >= marked_until[event.channel]:
+            channel, offset = event.channel, event.first
+            # Parts that an earlier release has stored have no marks. They may depend on any outcome before them.
+            unmarked = told, len(event.channel_parts or event.parts), event.channel_said or event.said
+            for depends_on, count, by_function in event.marks or (unmarked,):
+                if depends_on > keep:
+                    cuts.setdefault(channel, Cut(channel, offset, said[channel]))
+                offset += count
+                said[channel] += by_function
+            marked_until[channel] = offset
+    return tuple(cuts.values())
+
+
+async def _events(
+    journal: Journal, stream: str, after: int, until: int, *names: str
+) -> AsyncGenerator[tuple[int, Any]]:
+    """Yields the events of these names between two sequences, each with its sequence."""
+    while after < until:
+        page = await journal.read_events(stream, after=after, limit=min(_PAGE_EVENTS, until - after))
+        if not page.sequences:
+            return
+        after = page.sequences[-1]
+        for sequence, kind, payload in zip(page.sequences, page.kinds, page.payloads, strict=True):
+            if kind[0] in names and sequence <= until:
+                yield sequence, _codec.decode(*kind, payload)
