@@ -241,6 +241,18 @@ class SimulatedClusters:
         self.seed = seed
         self._world = World(seed, nodes=0, lines_kept=_LINES_KEPT, repeat=repeat)
 
+    @property
+    def stall_callbacks_max(self) -> int | None:
+        """The number of loop callbacks for which a retry may keep failing, or a run stay held, before the test fails.
+
+        The default is 500,000. Set a higher number, or `None` for no limit.
+        """
+        return self._world.loop.actorkit_stalls.callbacks_max
+
+    @stall_callbacks_max.setter
+    def stall_callbacks_max(self, callbacks: int | None) -> None:
+        self._world.loop.actorkit_stalls.callbacks_max = callbacks
+
     async def __call__(
         self,
         *entities: type[PersistentActor[Any, Any]],

@@ -69,6 +69,7 @@ def killed_everywhere(
         start: The call that starts the run.
         before: Prepares each attempt: creates entities and resets fakes (see `faked`).
         meanwhile: Runs alongside the workflow, for example to send signals. It starts again if the crash interrupts it.
+            If it goes on for long after the run has ended, it is cancelled, so it may poll for ever.
         check: Asserts on the final state, after the run has finished.
         entities: As for `ActorSystem`.
         dependencies: As for `ActorSystem`.

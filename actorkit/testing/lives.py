@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, TypeAlias
@@ -43,6 +44,13 @@ _TRIES_MAX: Final = 1_000
 """Hours of one failure after the other."""
 _SETTLES_S: Final = 1.0
 """The time after the end of a run within which messages between entities have arrived."""
+_LATE_WAITS_MAX: Final = 1_000
+_LATE_MAX_S: Final = 31 * 24 * 3600.0
+"""``meanwhile`` is cancelled if it waits this often, or this long, after the run has come to a stop."""
+_LATE_WAITS_COUNTED: Final = 20
+"""After this many of those waits there are no more boundaries."""
+_IDLE_WAITS_MAX: Final = 100_000
+"""``meanwhile`` may wait this often while an open run stores nothing."""
 
 Part: TypeAlias = Callable[[ActorSystem], Awaitable[object]]
 
@@ -119,6 +127,8 @@ class Lives:
         """True from the start of the run to its end, while boundaries are counted."""
         self._has_begun = False
         self._is_alone = story.meanwhile is None
+        self._idle_waits = 0
+        """The waits of ``meanwhile`` since the run has last made progress."""
         self._note: RunNote | None = None
         """The run's entry in the table of runs."""
         self._changed: asyncio.Event
@@ -150,7 +160,8 @@ class Lives:
         if note is None:
             return AssertionError(f"{self._run} does not start.")
         facts = [f"it is {note.phase}", note.step and f"at {note.step}", note.why]
-        return AssertionError(f"{self._run} does not finish: {', '.join(filter(None, facts))}")
+        unending = f"{self._run} does not finish: {', '.join(filter(None, facts))}"
+        return AssertionError("\n".join([unending, *self._loop.actorkit_stalls.lines()]))
 
     async def _main(self) -> None:
         loop, lives = self._loop, 0
@@ -193,7 +204,7 @@ class Lives:
             self._has_begun = self._counts = True
             await Call(system.region, story.start.pid, story.start.handler, story.start.args)
         if story.meanwhile is not None and not self._is_alone:
-            await story.meanwhile(system)
+            await self._accompany(story.meanwhile(system))
             self._is_alone = True
         await self._end()
         self.workflow = system.region.known(story.start.pid.type).cls.workflow
@@ -201,6 +212,44 @@ class Lives:
         if story.check is not None:
             await story.check(system)
         await system.stop()
+
+    async def _accompany(self, meanwhile: Awaitable[object]) -> None:
+        """Runs ``meanwhile`` until it returns. One that polls for ever is cancelled when the run has come to a stop."""
+
+        async def awaited() -> None:
+            await meanwhile
+
+        def waits() -> None:
+            self._idle_waits += 1
+            if self._idle_waits in (_LATE_WAITS_MAX, _IDLE_WAITS_MAX):
+                self._changed.set()
+
+        self._idle_waits = 0
+        task = asyncio.ensure_future(_ReportingWaits(awaited(), waits))
+        task.add_done_callback(lambda _: self._changed.set())
+        with suppress(TimeoutError):
+            while not task.done() and not (self._has_stopped and self._idle_waits >= _LATE_WAITS_MAX):
+                if self._idle_waits >= _IDLE_WAITS_MAX:
+                    raise AssertionError(
+                        f"{self._unending()}\n`meanwhile` has waited {_IDLE_WAITS_MAX:,} times since the run last made "
+                        "progress. Make it send what the run waits for, or poll less often."
+                    )
+                self._changed.clear()
+                async with asyncio.timeout(_LATE_MAX_S if self._has_stopped else None):
+                    await self._changed.wait()
+        if task.cancel():
+            await asyncio.wait([task], timeout=_SETTLES_S * 60)
+            if not task.done():
+                raise AssertionError("`meanwhile` goes on although it was cancelled. Let CancelledError propagate.")
+            if task.cancelled():
+                return
+        task.result()
+
+    @property
+    def _has_stopped(self) -> bool:
+        """True if the run has ended, or cannot go on by itself."""
+        note = self._note
+        return note is not None and (note.phase not in (Phase.RUNNING, Phase.WAITING) or note.tries >= _TRIES_MAX)
 
     async def _end(self) -> None:
         """Waits until the run has ended."""
@@ -217,7 +266,9 @@ class Lives:
 
     async def _stored(self, append: Append) -> None:
         if append.run is not None and append.stream == self._run:
-            self._note = append.run
+            had_stopped, self._note = self._has_stopped, append.run
+            if had_stopped != self._has_stopped or (append.events and not had_stopped):
+                self._idle_waits = 0
         if append.stream == self._run:
             self.history += append.events
             self._changed.set()
@@ -249,6 +300,8 @@ class Lives:
         """Something has happened. True: it was the last thing that this process has done."""
         number = len(self.passed) + 1
         if not self._counts or (self._dies_at and number > self._dies_at):
+            return False
+        if self._idle_waits > _LATE_WAITS_COUNTED and self._has_stopped:
             return False
         self.passed.append(boundary)
         if self._expected and self._expected[number - 1] != boundary:

@@ -56,7 +56,7 @@ class ActorSystems:
             assert await again.get(Pool, "p").free() == 7
 
     After five years of virtual time the test fails with `SimulationStuck`, because it probably waits for something that
-    never happens.
+    never happens. It fails earlier, with the cause, on an endless retry or a held run: see `stall_callbacks_max`.
 
     Args:
         seed: The seed of the systems' randomness.
@@ -69,6 +69,18 @@ class ActorSystems:
         """The systems' clock. Use its `jump` method to change the wall clock."""
         self._systems: list[ActorSystem] = []
         self._failures: list[JournalFailed] = []
+
+    @property
+    def stall_callbacks_max(self) -> int | None:
+        """The number of loop callbacks for which a retry may keep failing, or a run stay held, before the test fails.
+
+        The default is 500,000. Set a higher number, or `None` for no limit.
+        """
+        return self.loop.actorkit_stalls.callbacks_max
+
+    @stall_callbacks_max.setter
+    def stall_callbacks_max(self, callbacks: int | None) -> None:
+        self.loop.actorkit_stalls.callbacks_max = callbacks
 
     async def __call__(
         self,
@@ -115,6 +127,7 @@ class ActorSystems:
 
         Raises:
             AssertionError: The test left running tasks or unhandled exceptions, or its journal failed.
+            SimulationStuck: The test cannot end, for example because of an endless retry.
         """
         __tracebackhide__ = True
         try:
@@ -122,13 +135,22 @@ class ActorSystems:
                 try:
                     result = self.loop.run_until_complete(test)
                 finally:
-                    self.loop.run_until_complete(self._stop())
+                    self._end()
             left = self._left()
         finally:
             self.loop.close()
         if left:
             raise AssertionError("The test left these behind:\n" + "\n".join(f"  - {each}" for each in left))
         return result
+
+    def _end(self) -> None:
+        self.stall_callbacks_max = None
+        if self.loop.interruption is None:
+            self.loop.run_until_complete(self._stop())
+            return
+        # A timeout can strike anywhere, so the systems may be unable to stop, and no second timeout would end that.
+        for system in self._systems:
+            system.runner.drop()
 
     async def _stop(self) -> None:
         for system in self._systems:
@@ -143,7 +165,7 @@ class ActorSystems:
 
     def report(self) -> str:
         """Returns diagnostic text for a failed test."""
-        return f"virtual time at the end: {self.loop.now_s:.6f} s"
+        return "\n".join([*self.loop.actorkit_stalls.lines(), f"virtual time at the end: {self.loop.now_s:.6f} s"])
 
 
 @contextmanager

@@ -12,7 +12,10 @@ that, because actorkit gives its actors contexts of their own.
 from __future__ import annotations
 
 import asyncio
+import inspect
+import signal
 import sys
+import threading
 import traceback
 import warnings
 from asyncio import events
@@ -22,11 +25,13 @@ from contextlib import contextmanager
 from contextvars import Context
 from heapq import heapify, heappop, heappush
 from struct import Struct
+from types import FrameType
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
 from actorkit._util.bare_loop import BareLoop, Reach
 from actorkit.errors import SimulationEscape, SimulationStuck
 from actorkit.testing.simulation.process import MachineClock, Process, ProcessState, ScheduledCall
+from actorkit.testing.simulation.stalls import Stalls
 
 __all__ = ["SimulatedLoop"]
 
@@ -45,6 +50,8 @@ _SEAMS = {
 _CRUMB = Struct("<dIQ")
 _STEPS_AT_ONE_INSTANT_MAX = 1_000_000
 _CANCELLED_KEPT = 64
+_STEPS_BETWEEN_CHECKS = 2_000
+_LONG_TIMER_S = 3599.0
 
 
 class SimulatedLoop(BareLoop):
@@ -67,6 +74,13 @@ class SimulatedLoop(BareLoop):
         """The process of the test itself. Its clock shows the true time."""
         self.current = self.world
         """The process whose call is running."""
+        self.actorkit_stalls = Stalls(lambda: self.steps, self._true_s)
+        """The retries and held runs, which nodes report under this name."""
+        self.interruption: BaseException | None = None
+        """The exception that a ``SIGALRM`` handler, such as that of pytest-timeout, has raised. It ends the run."""
+        self._check_at_step = _STEPS_BETWEEN_CHECKS
+        self._long_timers: list[ScheduledCall] = []
+        """The timers of an hour or more that the test has set."""
         self._processes = 1
         self._time_max_s = time_max_s
         self._ready: deque[ScheduledCall] = deque()
@@ -220,6 +234,8 @@ class SimulatedLoop(BareLoop):
             self._ready.append(call)
         else:
             heappush(self._timers, (due_s, call.number, call))
+            if due_s - self.now_s > _LONG_TIMER_S and _is_set_by_the_test():
+                self._long_timers.append(call)
         return call
 
     def _note_cancelled(self) -> None:
@@ -234,6 +250,7 @@ class SimulatedLoop(BareLoop):
     # -------------------------------------------------------------------------------------------------------- running
 
     def run_forever(self) -> None:
+        __tracebackhide__ = True
         if self._closed:
             raise RuntimeError("Event loop is closed")
         if self._running or events._get_running_loop() is not None:  # noqa: SLF001 - exposed for authors of loops
@@ -243,14 +260,44 @@ class SimulatedLoop(BareLoop):
         events._set_running_loop(self)  # noqa: SLF001 - as above
         self._running, self._stopping = True, False
         try:
-            self._run()
+            with self._alarm_noted():
+                self._run()
         finally:
             self._running, self._stopping = False, False
             self.current = self.world
             events._set_running_loop(None)  # noqa: SLF001 - as above
             sys.set_asyncgen_hooks(*hooks)
 
+    @contextmanager
+    def _alarm_noted(self) -> Generator[None]:
+        """Raises the exception of a ``SIGALRM`` handler, even if the code that it hit has caught it."""
+        handler = signal.getsignal(signal.SIGALRM)
+        if not callable(handler) or threading.current_thread() is not threading.main_thread():
+            yield
+            return
+
+        def noting(number: int, frame: FrameType | None) -> None:
+            __tracebackhide__ = True
+            try:
+                handler(number, frame)
+            except BaseException as error:
+                self.interruption, self._stopping = error, True
+                for line in self.actorkit_stalls.lines():
+                    error.add_note(line)
+                raise
+
+        self.interruption = None
+        signal.signal(signal.SIGALRM, noting)
+        try:
+            yield
+        finally:
+            if signal.getsignal(signal.SIGALRM) is noting:
+                signal.signal(signal.SIGALRM, handler)
+        if self.interruption is not None:
+            raise self.interruption
+
     def run_until_complete(self, future: Generator[Any, None, T] | Awaitable[T]) -> T:
+        __tracebackhide__ = True
         # Generators as coroutines are gone from asyncio; only the type of this method still has them.
         assert isinstance(future, Awaitable)
         main = asyncio.ensure_future(future, loop=self)
@@ -270,6 +317,7 @@ class SimulatedLoop(BareLoop):
         self._stopping = True
 
     def _run(self) -> None:
+        __tracebackhide__ = True
         ready, world, crumbs, pack = self._ready, self.world, self.crumbs, _CRUMB.pack
         self._steps_max = self.steps + _STEPS_AT_ONE_INSTANT_MAX
         while not self._stopping:
@@ -312,21 +360,36 @@ class SimulatedLoop(BareLoop):
 
     def _spins(self) -> SimulationStuck:
         why = f"{_STEPS_AT_ONE_INSTANT_MAX} callbacks have run at {self.now_s:.6f} s without time advancing"
-        return SimulationStuck(why, self.waiting())
+        return self._stuck(why)
+
+    def _stuck(self, why: str) -> SimulationStuck:
+        return SimulationStuck("; ".join([why, *self.actorkit_stalls.lines()]), self.waiting())
+
+    def _check_stalls(self) -> None:
+        __tracebackhide__ = True
+        self._check_at_step = self.steps + _STEPS_BETWEEN_CHECKS
+        self._long_timers = [call for call in self._long_timers if call.callback is not None and call.process.alive]
+        if stall := self.actorkit_stalls.endless(is_patient=bool(self._long_timers)):
+            raise SimulationStuck(
+                f"{stall.rstrip('.')}. Fix the cause, or raise the fixture's stall_callbacks_max if the test is meant "
+                "to wait for longer",
+                self.waiting(),
+            )
 
     def _jump(self) -> None:
         """Advances time to the next timer, when nothing can run now."""
+        __tracebackhide__ = True
         timers = self._timers
         while timers and timers[0][2].callback is None:
             heappop(timers)
         if not timers:
-            raise SimulationStuck("nothing is scheduled any more, and the run has not ended", self.waiting())
+            raise self._stuck("nothing is scheduled any more, and the run has not ended")
         due_s = timers[0][0]
         if due_s > self.now_s:
             if due_s > self._time_max_s:
-                raise SimulationStuck(
-                    f"the run has not ended within {self._time_max_s:g} s of virtual time", self.waiting()
-                )
+                raise self._stuck(f"the run has not ended within {self._time_max_s:g} s of virtual time")
+            if self.steps >= self._check_at_step:
+                self._check_stalls()
             self.now_s = due_s
             self._steps_max = self.steps + _STEPS_AT_ONE_INSTANT_MAX
             if len(self.crumbs) > 1 << 16:
@@ -420,6 +483,15 @@ class SimulatedLoop(BareLoop):
             self._handler(self, context)
         else:
             self.default_exception_handler(context)
+
+
+def _is_set_by_the_test() -> bool:
+    """True unless the timer that is being set is a node's own, such as that of a lease."""
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        module = str(frame.f_globals.get("__name__", ""))
+        if module != __name__ and not module.startswith("asyncio."):
+            return not module.startswith("actorkit.") or module.startswith("actorkit.testing.")
+    return False
 
 
 def _bury(task: asyncio.Task[Any]) -> None:
