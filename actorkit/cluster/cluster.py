@@ -236,6 +236,15 @@ class Cluster:
         """Includes the `shards` that this node serves, each with its first epoch, in its heartbeats."""
         self._core.serves(shards)
 
+    def share(self, name: str, fact: str) -> None:
+        """Includes a `fact` under this `name` in the heartbeats of a node that owns shards. For internal use."""
+        if self._owns:
+            self._core.facts[name] = fact
+
+    def facts_of_owners(self, name: str) -> list[str]:
+        """Returns what the other members that take shards have shared under this `name`. For internal use."""
+        return self._core.facts_of_owners(name)
+
     def look(self) -> None:
         """Reads the membership from the store at once, to notice a change or to confirm the lease."""
         self._core.look(self._clock.lease_s())
@@ -300,9 +309,10 @@ class Cluster:
     def _begin_anew(self, why: str) -> None:
         """Ends this life of the node, with all that rests on it, and joins as a new incarnation."""
         self._valid_until_s = float("-inf")
-        node = self.myself.node
+        node, facts = self.myself.node, self._core.facts
         self._departed[str(node)] = None
         self._core = self._born(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
+        self._core.facts = facts
         if self._leaving:
             self._core.leave(self._clock.lease_s())
         self.changes[MemberChange.EXCLUDED] += 1

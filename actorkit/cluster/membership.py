@@ -48,6 +48,9 @@ _SOON_S: Final = 0.25
 _AT_ONCE_S: Final = 0.01
 """The shortest time between two announcements: several reasons for one are one."""
 
+_FACT: Final = "actorkit.fact."
+"""The prefix of facts. They travel among the labels, which every release can read, but are not shown as labels."""
+
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
 
@@ -57,8 +60,15 @@ async def present_members(store: MemberStore) -> list[tuple[Presence, Member]]:
     found: list[tuple[Presence, Member]] = []
     for presence in await store.announce("", b""):
         with suppress(msgspec.MsgspecError):
-            found.append((presence, _decode(presence.record)[0]))
+            found.append((presence, _split(_decode(presence.record)[0])[0]))
     return found
+
+
+def _split(member: Member) -> tuple[Member, dict[str, str]]:
+    """Separates a stored member from its facts."""
+    facts = {name.removeprefix(_FACT): text for name, text in member.labels.items() if name.startswith(_FACT)}
+    labels = {name: text for name, text in member.labels.items() if not name.startswith(_FACT)}
+    return msgspec.structs.replace(member, labels=labels), facts
 
 
 class Announcement(NamedTuple):
@@ -75,7 +85,7 @@ class Announcement(NamedTuple):
 class _Other:
     """Another member, and since when it has stood still."""
 
-    __slots__ = ("beats", "heard_s", "member", "record", "seen_since_s", "shards", "still_since_s")
+    __slots__ = ("beats", "facts", "heard_s", "member", "record", "seen_since_s", "shards", "still_since_s")
 
     def __init__(self, name: str, now_s: float) -> None:
         self.seen_since_s = self.heard_s = now_s
@@ -84,6 +94,7 @@ class _Other:
         # As long as it has said nothing that this release understands, it joins.
         self.member = Member(NodeId(name, ""), "")
         self.shards: dict[int, int] = {}
+        self.facts: dict[str, str] = {}
         self.still_since_s = 0.0
 
 
@@ -114,6 +125,8 @@ class Membership:
         self._broken_since_s = now_s
         self.myself = Member(node, address, owns=owns, labels=labels, protocol=PROTOCOL_VERSIONS[1], client=client)
         self._shards: dict[int, int] = {}
+        self.facts: dict[str, str] = {}
+        """What the layers above share with other nodes, by name."""
         self._is_behind = False
         """Something has changed since the last announcement was made."""
         self._told = Status.JOINING
@@ -131,6 +144,14 @@ class Membership:
     def owned(self) -> dict[str, dict[int, int]]:
         """The shards whose calls each other member has last said it takes, and since which epoch; by address."""
         return {other.member.address: other.shards for other in self._others.values()}
+
+    def facts_of_owners(self, name: str) -> list[str]:
+        """One fact of each other member that takes shards or is about to, if it shares that fact."""
+        return [
+            other.facts[name]
+            for other in self._others.values()
+            if name in other.facts and other.member.owns and other.member.status is not Status.LEAVING
+        ]
 
     @property
     def joining_state(self) -> str:
@@ -211,7 +232,9 @@ class Membership:
         gone = [(name, other.beats) for name, other in self._others.items() if other.still_since_s <= still_before_s]
         status, self._told = self._told, self.myself.status
         is_news = bool(gone) or status is not self._told
-        return Announcement(str(self.myself.node), _encode((self.myself, self._shards)), not self._there, gone, is_news)
+        labels = self.myself.labels | {_FACT + name: text for name, text in self.facts.items()}
+        record = _encode((msgspec.structs.replace(self.myself, labels=labels), self._shards))
+        return Announcement(str(self.myself.node), record, not self._there, gone, is_news)
 
     def answered(self, now_s: float, present: Sequence[Presence]) -> None:
         """Takes the store's answer to the last announcement."""
@@ -236,6 +259,7 @@ class Membership:
                 other.record = each.record
                 with suppress(msgspec.MsgspecError):
                     member, other.shards = _decode(each.record)
+                    member, other.facts = _split(member)
                     other.member = msgspec.structs.replace(member, number=each.number)
         self._others = others
         before = self.myself

@@ -1,10 +1,14 @@
-"""The workflow's side of a limit: requests a permit, waits for it, and returns it. Replayed with the workflow."""
+"""The workflow's side of a limit: requests a permit, waits for it, and returns it. Replayed with the workflow.
+
+A rewind voids all tickets of a run. Each open block then asks for a new one, and its steps wait for the grant.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from contextvars import Context, copy_context
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from actorkit.ids import PersistenceId
 from actorkit.limits.gate import Gate
@@ -28,24 +32,42 @@ _FULL_FIRST_S, _FULL_MAX_S = 30.0, 1800.0
 class _Tickets:
     """The tickets of one execution at one gate. They share one wait, so that a save does not grow with their number."""
 
-    __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected")
+    __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected", "open")
 
     def __init__(self, execution: Execution, limit: str) -> None:
         self._execution = execution
         self._name = signal_name(limit)
         self._wait: asyncio.Future[int] | None = None
-        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._waiting: dict[int, asyncio.Future[bool]] = {}
         self.count = 0
         self.expected: set[int] = set()
         """The requested tickets whose grant has not arrived. A grant can overtake the answer to its request."""
+        self.open: dict[Permit, None] = {}
+        """The blocks that have a ticket."""
+        execution.on_rewind.append(self._renew)
 
-    async def granted(self, id: int) -> None:
+    def new_id(self) -> int:
+        id = self._execution.seed + self.count
+        self.count += 1
+        self.expected.add(id)
+        return id
+
+    def _renew(self) -> None:
+        self.expected.clear()
+        for permit in self.open:
+            permit.renew()
+        for future in self._waiting.values():
+            if not future.done():
+                future.set_result(False)
+
+    async def granted(self, id: int) -> bool:
+        """Waits for the grant. False: a rewind has voided the ticket."""
         if id not in self.expected:
-            return
+            return True
         future = self._waiting[id] = self._execution.loop.create_future()
         try:
             self._listen()
-            await future
+            return await future
         finally:
             self._waiting.pop(id, None)
             if not self._waiting and self._wait is not None:
@@ -64,7 +86,7 @@ class _Tickets:
         self.expected.discard(wait.result())
         future = self._waiting.pop(wait.result(), None)
         if future is not None and not future.done():
-            future.set_result(None)
+            future.set_result(True)
         if self._waiting:
             self._listen()
 
@@ -72,7 +94,19 @@ class _Tickets:
 class Permit:
     """One ``async with`` block under a limit."""
 
-    __slots__ = ("_execution", "_gate", "_id", "_key", "_outer", "_priority", "_rules", "_tickets")
+    __slots__ = (
+        "_context",
+        "_entering",
+        "_execution",
+        "_gate",
+        "_id",
+        "_key",
+        "_outer",
+        "_priority",
+        "_renewal",
+        "_rules",
+        "_tickets",
+    )
 
     def __init__(self, execution: Execution, limit: str, rules: Rules, key: str, priority: int) -> None:
         self._execution = execution
@@ -82,6 +116,11 @@ class Permit:
         self._priority = priority
         self._id: int | None = None
         self._outer: tuple[object, ...] = ()
+        self._entering: Step[Any] | None = None
+        self._context: Context | None = None
+        """The context of the block, from its first grant on."""
+        self._renewal: asyncio.Task[Any] | None = None
+        """The task that waits for a new permit after a rewind."""
         tickets = execution.attached.get(self._gate)
         if not isinstance(tickets, _Tickets):
             tickets = execution.attached[self._gate] = _Tickets(execution, limit)
@@ -92,25 +131,52 @@ class Permit:
             raise RuntimeError(
                 f"This permit of limit {self._gate.id!r} was used before. Call the limit for each block."
             )
-        execution, tickets = self._execution, self._tickets
-        id = self._id = execution.seed + tickets.count
-        tickets.count += 1
-        tickets.expected.add(id)
+        self._id = self._tickets.new_id()
+        self._tickets.open[self] = None
         self._outer = scopes.get()
         scopes.set((*self._outer, self))
         try:
-            pause_s = _FULL_FIRST_S
-            arguments = id, execution.seed, execution.name, self._key, self._priority, self._rules
-            while (answer := await self._call("enter", *arguments).future) == "full":
-                await asyncio.sleep(pause_s * (1 + id % 1000 / 1000))
-                pause_s = min(2 * pause_s, _FULL_MAX_S)
-            if answer == "queued":
-                await tickets.granted(id)
-            tickets.expected.discard(id)
+            await self._acquire()
         except BaseException:
             if self._close():
-                execution.loop.clean_up(self._leave_later())
+                self._execution.loop.clean_up(self._leave_later())
             raise
+        self._context = copy_context()
+
+    async def _acquire(self) -> None:
+        pause_s = _FULL_FIRST_S
+        while True:
+            self._entering = self._call("enter", *self._request())
+            answer = await self._entering.future
+            assert self._id is not None
+            if answer == "full":
+                await asyncio.sleep(pause_s * (1 + self._id % 1000 / 1000))
+                pause_s = min(2 * pause_s, _FULL_MAX_S)
+            elif answer == "granted" or await self._tickets.granted(self._id):
+                self._tickets.expected.discard(self._id)
+                return
+
+    def _request(self) -> tuple[object, ...]:
+        return self._id, self._execution.seed, self._execution.name, self._key, self._priority, self._rules
+
+    def renew(self) -> None:
+        """Replaces the ticket, which a rewind has voided."""
+        execution, entering = self._execution, self._entering
+        self._id = self._tickets.new_id()
+        if entering is not None and entering.outcome is None:
+            # A rewind is followed by a replay, so the request has not been sent yet.
+            cast("Call[Any]", entering.work).args = self._request()
+        if self._context is not None and self not in execution.suspended:
+            execution.suspended.add(self)
+            self._context.copy().run(execution.loop.clean_up, self._acquire_again())
+
+    async def _acquire_again(self) -> None:
+        if self in self._tickets.open:
+            # The request waits for the permits of outer blocks, so limits are acquired in their usual order.
+            scopes.set(self._outer)
+            self._renewal = asyncio.current_task()
+            await self._acquire()
+            self._execution.suspended.discard(self)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -140,7 +206,11 @@ class Permit:
     def _open_steps(self) -> list[Step[Any]]:
         """The steps that were started in the block and have not stopped. They may still use the resource."""
         steps = self._execution.open.values()
-        return [step for step in steps if self in step.scopes and not isinstance(step.work, Wait)]
+        return [
+            step
+            for step in steps
+            if (self in step.scopes or step is self._entering) and not isinstance(step.work, Wait)
+        ]
 
     async def _leave_later(self) -> None:
         while True:
@@ -154,6 +224,10 @@ class Permit:
 
     def _leave(self) -> Step[Any]:
         assert self._id is not None
+        del self._tickets.open[self]
+        self._execution.suspended.discard(self)
+        if self._renewal is not None:
+            self._renewal.cancel()
         has_permit = self._id not in self._tickets.expected
         self._tickets.expected.discard(self._id)
         # The history so far is stored first. Otherwise a replay would request the returned ticket again.

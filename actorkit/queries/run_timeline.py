@@ -170,6 +170,8 @@ def _outcome_entry(outcome: StepOutcome, workflows: set[str]) -> RunEntry:
         return RunEntry("timer", "Timer", time, "fired")
     if outcome.is_cancel:
         return RunEntry("run", "Cancellation", time, "received", "warning")
+    if outcome.is_rewind:
+        return RunEntry("run", "Permits", time, "returned")
     entry = RunEntry("step", name, time, "completed", "ok", key=outcome.key)
     reply, refusal = outcome.reply, outcome.refusal
     if name.startswith(_SIGNAL):

@@ -77,6 +77,8 @@ class Compensations:
 
     def __init__(self) -> None:
         self.stack: list[Compensation] = []
+        self._spared: list[Compensation] = []
+        """Those that ``run`` has passed over so far."""
         self.pending: dict[str, str] = {}
         """The names of the compensations whose step has begun and may have happened, by step."""
         self.changed: dict[str, None] = {}
@@ -108,12 +110,18 @@ class Compensations:
         self.stack = [compensation for compensation in self.stack if not compensation.taken]
 
     async def run(self, *, of_taken: bool) -> None:
-        """Runs the compensations, newest first; ``of_taken``: also those of steps whose result the function has."""
+        """Runs the compensations, newest first; ``of_taken``: also those of steps whose result the function has.
+
+        The others stay, because a late cancellation needs them.
+        """
         while self.stack:
             compensation = self.stack[-1]
+            if compensation.taken and not of_taken:
+                self._spared.append(self.stack.pop())
+                continue
             step = compensation.step
             try:
-                call = await compensation.call() if of_taken or not compensation.taken else None
+                call = await compensation.call()
                 if call is not None and step is not None:
                     self.called.append((step.key, self.pending.get(step.key) or compensation.name))
                     await call
@@ -127,9 +135,10 @@ class Compensations:
                 self.stack.remove(compensation)
             compensation.drop()
             self.needless(step)
+        self.stack, self._spared = self._spared[::-1], []
 
     def drop(self) -> None:
         """Forgets all compensations, when the run is passivated."""
-        for compensation in self.stack:
+        for compensation in self.stack + self._spared:
             compensation.drop()
-        self.stack = []
+        self.stack, self._spared = [], []

@@ -14,6 +14,7 @@ from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.encoding import check_size
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory
+from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run import Run
 from actorkit.workflow.steps import visible_names
@@ -63,8 +64,9 @@ class Workflow(Generic[P, R]):
         self.version = version
         self.signature = Signature(function.__module__, function, visible_names(function))
         self.__doc__ = function.__doc__
+        posted = PostedCommands(self.name, function, self.signature, self.beginning)
         self.runs: type[RunHistory] = type(
-            function.__name__, (RunHistory,), {"workflow": self, "__keep__": keep}, name=self.name
+            function.__name__, (RunHistory,), {"workflow": self, "__keep__": keep, "__posted__": posted}, name=self.name
         )
         """The entity class that stores the runs."""
 

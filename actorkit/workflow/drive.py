@@ -2,14 +2,15 @@
 
 The drive passes outcomes from the ``Dispatcher`` and from ``Signals`` to the execution, and has the ``Saver`` store
 them. Nothing repairs a drive. If the history differs from what the drive expects, or does not answer, the execution is
-dropped and replayed from the journal.
+dropped and replayed from the journal. A run that waits leaves its execution to the next drive in ``parking``.
 """
 
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 import structlog
@@ -24,16 +25,18 @@ from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.dispatching import Dispatcher
-from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, Replaced, Unfit
+from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, Replaced, Returned, Unfit
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, TOO_LONG, Activity, CancelledBefore, Late, Situation
-from actorkit.workflow.outcomes import CANCELLED, StepOutcome, checked_refusal
+from actorkit.workflow.outcomes import CANCELLED, OVERTAKING, StepOutcome, checked_refusal
 from actorkit.workflow.parts import Channels
 from actorkit.workflow.reading import HistoryReader, prepare, replay
-from actorkit.workflow.records import Began, Phase
+from actorkit.workflow.records import Attempts, Began, PendingSignal, Phase
+from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.saving import Saver
 from actorkit.workflow.services import DriveServices
 from actorkit.workflow.signals import Signals, waiting_for
 from actorkit.workflow.texts import located_error_text, storable
+from actorkit.workflow.work import Step, Wait
 
 __all__ = ["AGAIN_S", "Drive"]
 
@@ -48,6 +51,27 @@ _CHILDREN_MAX: Final = 1_000
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
 """A waiting parent looks at its children this often, since a node of the previous release does not wake it."""
 _NEVER: Final = 1 << 62
+
+
+@dataclass(slots=True)
+class _Replayed:
+    """What a replay has found out beside the execution. A parked execution keeps it."""
+
+    is_replaying: bool = False
+    dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    after_rewind: AfterRewind | None = None
+
+
+class _Parked(NamedTuple):
+    """An execution whose drive has ended."""
+
+    execution: Execution
+    saver: Saver
+    replayed: _Replayed
+
+    def close(self) -> None:
+        self.replayed.is_replaying = True
+        self.execution.close()
 
 
 class Drive:
@@ -72,6 +96,8 @@ class Drive:
         """True if the newest note that was stored during this drive says that the run is running."""
         self.is_live = False
         """True from the end of the replay until the last save of this drive is sent."""
+        self.last_phase = ""
+        """``DONE`` or ``REFUSED`` once the function has ended so."""
         driver = shard.number, shard.tenure
         self._saver = Saver(services.region, pid, driver, channels)
         self._steps = Dispatcher(services, self._stream, driver, self._saver, channels)
@@ -81,7 +107,9 @@ class Drive:
         self._hears_after = _NEVER
         """The number of outcomes after which the body is told signals, whatever may have begun before."""
         self._extended_at = 0
-        self._has_history = False
+        self._replayed = _Replayed()
+        self._is_woken = False
+        """True if a signal may have arrived since the last save."""
         self._suspects: set[object] = set()
         """Places in the code that may be on the way out of a defect. No step begins until that is known."""
         self._checked: set[object] = set()
@@ -95,7 +123,9 @@ class Drive:
 
     def begin(self, began: Began | None, hears_after: int) -> None:
         """Runs the workflow function from its beginning, or replays it from the journal."""
-        if began is None:
+        entity = self._services.region.memory.here.get(self._pid)
+        # A signal may have been accepted while the beginning was being stored.
+        if began is None or entity is None or entity.state is None or entity.state.signals:
             self._hears_after = hears_after
             self._services.begin_task(self._take_up())
         else:
@@ -114,7 +144,7 @@ class Drive:
         self.is_live = True
         self._go_on()
 
-    def close(self, *, cancel: bool = True) -> None:
+    def close(self, *, cancel: bool = True, parks: bool = False) -> None:
         """Drops the run from memory. ``cancel``: its running step functions are cancelled."""
         if self._closed:
             return
@@ -122,8 +152,11 @@ class Drive:
         self._set_timer(None)
         self._steps.close(cancel=cancel)
         self._saver.close()
-        if self._execution is not None:
-            self._execution.close()
+        if (execution := self._execution) is not None:
+            parked = _Parked(execution, self._saver, self._replayed) if parks else None
+            if parked is None or not self._services.parking.park(self._stream, parked, execution.told, parked.close):
+                self._replayed.is_replaying = True
+                execution.close()
         self.channels.changed(None)
         self._services.left(self._stream)
 
@@ -133,19 +166,24 @@ class Drive:
             self.close()
             self._services.take_up_again(self._stream, AGAIN_S, hears_after)
 
-    def _leave(self, *, goes_on: bool) -> None:
+    def _leave(self, *, goes_on: bool, parks: bool = False) -> None:
         """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
         if not self._closed:
-            self.close()
-            if goes_on or self._signals.are_stale or self.is_wanted:
+            self.close(parks=parks)
+            if goes_on or self._is_woken or self.is_wanted:
                 self._services.take_up_again(self._stream, 0, _NEVER)
 
     async def _take_up(self) -> None:
         """Reads the journal, and tells the body all that it was told before."""
         try:
             situation = await self._situation()
+            if self._closed or self._unpark(situation):
+                return
             if situation.is_over:
                 self._leave(goes_on=False)
+                return
+            self._resume(situation)
+            if self._overtakes(situation):
                 return
             reader = await self._replay(situation)
         except Unfit as unfit:
@@ -160,24 +198,66 @@ class Drive:
             execution = self._execution
             if execution is not None and not self._closed:
                 self._saver.compare_compensations(execution, reader.compensations)
-                asked = execution.asked()
-                self._suspects.update(step.suspect for step in asked if step.suspect is not None)
-                self._steps.resume(asked, execution.told, reader.attempts, reader.dropped)
-                self.is_live = True
-                self._go_on()
+                self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
+                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if situation.rewinds else None
+                self._go_live(execution, execution.asked(), reader.attempts)
+
+    def _resume(self, situation: Situation, parked: Saver | None = None) -> None:
+        self._saver.resume(situation, parked)
+        self._signals.resume(situation.signals, situation.signalled)
+        self._extended_at = situation.extended_at
+
+    def _go_live(self, execution: Execution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
+        self._suspects.update(step.suspect for step in asked if step.suspect is not None)
+        if (after_rewind := self._replayed.after_rewind) is not None:
+            asked = after_rewind.admit(execution, asked)
+        self._steps.resume(asked, execution.told, attempts, self._replayed.dropped)
+        self.is_live = True
+        self._go_on()
+
+    def _unpark(self, situation: Situation) -> bool:
+        """Continues the run's parked execution. False: there is none that has exactly this history."""
+        parked = cast("_Parked | None", self._services.parking.take(self._stream))
+        if parked is None:
+            return False
+        execution = parked.execution
+        if situation.is_over or situation.rules != execution.rules or not parked.saver.has_stored(situation):
+            parked.close()
+            return False
+        self._resume(situation, parked.saver)
+        self._replayed = parked.replayed
+        if self._replayed.after_rewind is not None:
+            self._replayed.after_rewind.forget_steps()
+        self._attach(execution)
+        self._go_live(execution, [step for step in execution.open.values() if not isinstance(step.work, Wait)], {})
+        return True
+
+    def _overtakes(self, situation: Situation) -> bool:
+        """Lets a cancellation overtake the newest stored outcome, if that makes the function return or commit.
+
+        True: it does, and the run starts over. Raises ``Unfit`` if the function commits even earlier.
+        """
+        cancel = self._signals.cancel
+        if cancel is None or situation.committed or not situation.told or self._hears_after >= situation.told:
+            return False
+        if self._hears_after < situation.told - 1:
+            raise Unfit(
+                "The run was cancelled, but the code calls commit() before steps that the history already has. Commit "
+                "after those steps, or terminate the run."
+            )
+        self._saver.add(StepOutcome(CANCELLED, OVERTAKING, b"", self._services.clock.wall_us()), cancel)
+        self._saver.save(None, Activity(), lambda _: self.start_over())
+        return True
 
     async def _replay(self, situation: Situation) -> HistoryReader:
-        self._saver.resume(situation)
-        self._signals.update(situation.signals)
-        self._extended_at = situation.extended_at
-        self._has_history = situation.version > situation.began_at
+        self._replayed.is_replaying = situation.version > situation.began_at
         # With a negative number it would commit before it can be told anything: so its body never runs.
         cancel = self._signals.cancel if not situation.told and self._hears_after < 0 else None
 
         def start(began: Began, never_began: bool) -> Execution:
             if cancel is not None:
-                self._signals.consume(cancel)
-                self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel.number)
+                self._signals.pending.remove(cancel)
+                self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel)
             execution = self._run(situation.rules, began, never_began or cancel is not None)
             if self._closed:
                 execution.close()
@@ -189,19 +269,19 @@ class Drive:
 
     def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> Execution:
         """Makes an execution, and runs it until it waits. Raises ``Unfit``."""
-
-        def is_replaying() -> bool:
-            return is_trial or (self._has_history and not self.is_live)
-
-        execution, body = prepare(self._workflow, self._pid, rules, began, is_replaying)
+        replayed = self._replayed
+        execution, body = prepare(self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying)
         self._saver.key_salt = f"+{began.seed}" if began.salted else ""
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:
-            self._execution = execution
-            execution.on_said, self.channels.told = self.channels.say, lambda: execution.told
+            self._attach(execution)
         execution.run(body, cancelled=cancelled)
         return execution
+
+    def _attach(self, execution: Execution) -> None:
+        self._execution = execution
+        execution.on_said, self.channels.told = self.channels.say, lambda: execution.told
 
     def _situation(self) -> asyncio.Future[Situation]:
         region = self._services.region
@@ -209,11 +289,28 @@ class Drive:
 
     # --------------------------------------------------------------------------------------------- asked by the runner
 
+    def hear(self, signal: PendingSignal) -> None:
+        """Takes a signal that the history is accepting. The function receives it before any later outcome."""
+        self._is_woken = True
+        if signal.number <= self._signals.newest:
+            # The history has lost signals that this drive knows.
+            self._services.loop.call_soon(self.start_over)
+            return
+        # A timer that has not fired by now has not ended any wait.
+        self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
+        # The history is in the middle of a command.
+        self._services.loop.call_soon(self._go_on)
+
     def signalled(self) -> None:
-        """Notes that the history may have new signals."""
-        self._signals.are_stale = True
+        """Checks that the history is still that of this drive. The runner may have missed what was stored."""
+        self._is_woken = True
         if self.is_live:
-            self._ask_signals()
+            self._situation().add_done_callback(self._compare_history)
+
+    def _compare_history(self, asked: asyncio.Future[Situation]) -> None:
+        has_failed = asked.cancelled() or asked.exception() is not None
+        if self.is_live and (has_failed or asked.result().is_over or asked.result().began_at != self._saver.began_at):
+            self.start_over()
 
     def look_around(self) -> None:
         """Called periodically: saves the run's progress for observers, and passivates an idle parent."""
@@ -252,7 +349,6 @@ class Drive:
         if steps.is_lost and execution.ending is None and not steps.outcomes:
             self.start_over()
             return
-        self._ask_signals()
         while True:
             self._tell_news(execution)
             if steps.why_held:
@@ -275,16 +371,16 @@ class Drive:
         self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
-        elif steps.is_busy or self._signals.is_asking:
+        elif steps.is_busy:
             self._stay(execution, is_awaited=steps.has_gated)
         else:
             self._rest(execution)
 
     def _tell_news(self, execution: Execution) -> None:
-        steps = self._steps
+        steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
         while True:
             asked = execution.asked()
-            steps.add(asked)
+            steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
             for step in asked:
                 if step.suspect is not None and step.suspect not in self._checked:
                     self._suspects.add(step.suspect)
@@ -292,14 +388,20 @@ class Drive:
                 steps.abandon(step)
             if execution.ending is not None:
                 return
-            news: tuple[StepOutcome, int] | None
-            if steps.outcomes:
-                news = steps.outcomes.popleft(), 0
-            else:
-                now_us, timers_only = self._services.clock.wall_us(), self._is_catching_up(execution)
-                news = self._signals.next_outcome(execution, now_us, timers_only=timers_only)
+            news = None
+            if signals.pending or not steps.outcomes:
+                news = signals.next_outcome(
+                    execution,
+                    self._services.clock.wall_us(),
+                    timers_only=bool(signals.pending) and self._is_catching_up(execution),
+                    cancel_first=execution.told >= self._hears_after,
+                    step_has_ended=bool(steps.outcomes),
+                )
             if news is None:
-                return
+                if not steps.outcomes:
+                    return
+                outcome = steps.outcomes.popleft()
+                news = outcome if after_rewind is None else after_rewind.restored(outcome), None
             self._active_s = self._services.loop.time()
             self._saver.add(*news)
             try:
@@ -323,29 +425,11 @@ class Drive:
         counted = execution.told - max(self._extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
-    def _ask_signals(self) -> None:
-        signals = self._signals
-        if signals.are_stale and not signals.is_asking:
-            signals.is_asking, signals.are_stale = True, False
-            self._situation().add_done_callback(partial(self._asked, self._services.clock.wall_us()))
-
-    def _asked(self, began_us: int, asked: asyncio.Future[Situation]) -> None:
-        signals = self._signals
-        signals.is_asking = False
-        if asked.cancelled() or asked.exception() is not None:
-            self.start_over()
-        elif asked.result().began_at == self._saver.began_at:
-            signals.known_until_us = began_us
-            signals.update(asked.result().signals)
-            self._go_on()
-        elif self.is_live:
-            self.start_over()
-
     def _stay(self, execution: Execution, *, is_awaited: bool) -> None:
         """Keeps the run in memory."""
         if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_news(execution):
             self._save()
-        self._set_timer(None if self._signals.is_asking else execution.loop.next_timer_us)
+        self._set_timer(execution.loop.next_timer_us)
 
     def _rest(self, execution: Execution) -> None:
         """Lets a run with no step under way wait for a signal, a timer or its children."""
@@ -412,30 +496,41 @@ class Drive:
         execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
         activity = activity or self.activity()
         if is_last:
-            self.is_live = False
-        self._saver.save(execution, activity, partial(self._saved, is_last), phase, **more)
+            self.is_live = self._is_woken = False
+        self._saver.save(execution, activity, partial(self._saved, phase), phase, **more)
 
-    def _saved(self, is_last: bool, answer: asyncio.Future[bool]) -> None:
+    def _saved(self, phase: str, answer: asyncio.Future[bool]) -> None:
         error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
         if self._closed:
             return
-        if isinstance(error, CancelledBefore) and self._execution is not None:
+        if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
             # It is told just before the outcome that has made it decide.
-            self.start_over(hears_after=self._execution.committed_after - 1)
+            self.start_over(hears_after=(execution.committed_after if execution.committed else execution.told) - 1)
         elif error is not None:
             if not isinstance(error, Late):
                 _log.warning("workflow.not_stored", run=self._stream, why=str(error))
             self.start_over()
-        elif is_last:
-            self._leave(goes_on=answer.result())
+        elif phase != Phase.RUNNING:
+            if self.last_phase == Phase.DONE and self._signals.pending:
+                self._log_unreceived()
+            self._leave(goes_on=answer.result(), parks=phase == Phase.WAITING)
         else:
             self._go_on()
+
+    def _log_unreceived(self) -> None:
+        # No class has a name with brackets, as the grants of limits do.
+        names = sorted({signal.name for signal in self._signals.pending if signal.name.isidentifier()})
+        if names:
+            why = "The run has returned without waiting for these signals."
+            _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
 
     def _end(self, execution: Execution, ending: Ending) -> None:
         """Stores how the body has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
             self._hold(located_error_text(ending.error))
             return
+        if not isinstance(ending, Replaced):
+            self.last_phase = Phase.DONE if isinstance(ending, Returned) else Phase.REFUSED
         if not self._steps.stop_all():
             self._set_timer(None)
             return
@@ -458,7 +553,7 @@ class Drive:
         """Holds a run that cannot go on with this code: nothing is undone, and nothing new begins."""
         if self._closed:
             return
-        why = storable(why)
+        why, self.last_phase = storable(why), ""
         _log.error("workflow.held", run=self._stream, why=why)
         now = self.activity()
         self._steps.halt()

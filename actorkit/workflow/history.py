@@ -3,12 +3,18 @@
 The entity decides whether the run begins, which outcomes come next and whether the run can still be cancelled. The node
 that executes the function only proposes outcomes, and names the ones that precede them. If two nodes execute the same
 run, as after a pause, one of them learns that it is late, and nothing is stored twice.
+
+An accepted signal or cancellation must not lose a race with the end. The entity hands it to the function's drive in the
+turn in which it accepts it, and rejects it if the function has just ended. It stores no commit and no success while a
+cancellation is pending.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import product
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
 
 import msgspec
@@ -25,7 +31,7 @@ from actorkit.persistence.signatures import Signature
 from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.failures import KEEPS_INTERRUPTING
 from actorkit.workflow.observing import run_continues, run_ended
-from actorkit.workflow.outcomes import refusal_as_stored
+from actorkit.workflow.outcomes import REWOUND, StepOutcome, encode_outcomes, refusal_as_stored
 from actorkit.workflow.parts import ChannelParts, Cut
 from actorkit.workflow.records import (
     PIECE_BYTES,
@@ -89,6 +95,8 @@ _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
 """A run that begins anew more often keeps its earlier histories for up to a sixteenth longer than ``keep``."""
+_VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
+"""How far a workflow's version may have changed since a call of it was stored."""
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -114,6 +122,15 @@ class Activity(msgspec.Struct, frozen=True):
 
 class LiveRun(Protocol):
     """A run in this node's memory. It is ahead of its history."""
+
+    is_live: bool
+    """False during its replay, and after its last save."""
+    last_phase: str
+    """``DONE`` or ``REFUSED`` once the function and its compensations have ended; empty until then."""
+
+    def hear(self, signal: PendingSignal) -> None:
+        """Takes a signal that is not durable yet."""
+        ...
 
     def activity(self) -> Activity: ...
 
@@ -151,6 +168,8 @@ class Advance(msgspec.Struct, frozen=True):
     refusal: bytes = b""
     not_undone: tuple[tuple[str, str], ...] = ()
     again: Beginning | None = None
+    checksums: tuple[int, ...] = ()
+    """The checksums of the ``heard`` signals."""
 
 
 class Situation(msgspec.Struct, frozen=True):
@@ -175,6 +194,8 @@ class Situation(msgspec.Struct, frozen=True):
     channels: dict[str, tuple[int, int]] = {}
     """``published`` and ``said`` of each named channel."""
     cuts: tuple[Cut, ...] = ()
+    signalled: int = 0
+    """The number of the newest signal."""
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -223,6 +244,7 @@ def situation_of(state: RunState, version: int) -> Situation:
         state.rewinds,
         dict(state.channels),
         state.cuts,
+        state.signalled,
     )
 
 
@@ -275,7 +297,7 @@ class RunHistory(
         repeated, cause = state.next is not None, encode_cause(self.context.caused())
         self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
         if not state.committed and not _has_cancel(state.signals):
-            self.emit(Signalled("", b"", b"", self.context.now_us))
+            self._add_signal()
         self._wake()
 
     @command
@@ -284,6 +306,7 @@ class RunHistory(
         state = self.state
         self._check_under_way()
         for_next = state.next is not None
+        self._check_not_ending(Phase.DONE, Phase.REFUSED)
         if not for_next and self._waits_about_others(name, about):
             raise Rejected(
                 f"Run {self._entity.pid} waits for {name} about something else. Check its status(), and send the "
@@ -300,7 +323,7 @@ class RunHistory(
                 f"The pending signals of run {self._entity.pid} would exceed {GIVEN_MAX_BYTES} bytes. Send this one "
                 "again later."
             )
-        self.emit(Signalled(name, value, about, self.context.now_us, for_next))
+        self._add_signal(name, value, about, for_next=for_next)
         if not for_next:
             self._wake()
 
@@ -313,7 +336,8 @@ class RunHistory(
         if state.committed and not for_next:
             raise Rejected(f"Run {self._entity.pid} has committed, so it cannot be cancelled any more.")
         if not _has_cancel(state.next_signals if for_next else state.signals):
-            self.emit(Signalled("", b"", b"", self.context.now_us, for_next))
+            self._check_not_ending(Phase.DONE)
+            self._add_signal(for_next=for_next)
         self._wake()
 
     @command
@@ -334,7 +358,13 @@ class RunHistory(
 
     @command
     def rewind(
-        self, began_at: int, after: bytes, keep: int, signals: tuple[PendingSignal, ...], cuts: tuple[Cut, ...] = ()
+        self,
+        began_at: int,
+        after: bytes,
+        keep: int,
+        signals: tuple[PendingSignal, ...],
+        cuts: tuple[Cut, ...] = (),
+        returns_permits: bool = False,
     ) -> None:
         """Drops all but ``keep`` outcomes of a held run, as ``rewinding`` has planned it for the history ``after``."""
         state = self.state
@@ -346,7 +376,12 @@ class RunHistory(
                 f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
             )
         cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
-        self.emit(Rewound(keep, signals, cuts=cuts))
+        # Limits know an execution by its seed, so all tickets of the old seed are void, even those under way.
+        seed = self._new_seed() if returns_permits else 0
+        self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
+        if returns_permits:
+            outcome = StepOutcome(REWOUND, 0, b"", self.context.now_us, msgspec.msgpack.encode(seed))
+            self.emit(Told(1, encode_outcomes([outcome]), RULES))
         self._wake()
 
     @command
@@ -379,14 +414,14 @@ class RunHistory(
         if probe:
             self.send(run_continues(observer, self._entity.stream, probe))
         if cancel and not self.state.committed and not _has_cancel(self.state.signals):
-            self.emit(Signalled("", b"", b"", self.context.now_us))
+            self._add_signal()
             self._wake()
 
     @command
     def grant(self, observer: str, seed: int, name: str, value: bytes) -> None:
         """Stores the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
         if self._is_observed(observer, seed):
-            self.emit(Signalled(name, value, b"", self.context.now_us))
+            self._add_signal(name, value)
             self._wake()
 
     @command
@@ -444,6 +479,8 @@ class RunHistory(
         state, now = self.state, to.activity
         if (to.began_at, to.after) != (state.began_at, state.chain) or state.is_over:
             raise Late("Another node is executing this run.")
+        if to.heard or state.signals:
+            self._check_signals(to)
         self._store_progress(to)
         step = now.step[:_STEP_MAX_CHARS]
         rests = to.phase == Phase.WAITING
@@ -451,7 +488,7 @@ class RunHistory(
             self.emit(Waits(to.waits, rests, now.waiting_for, step, to.wake_us))
         if to.again is not None and state.next is None:
             # Whoever starts it again gives the arguments that it was started with.
-            self._begin(msgspec.structs.replace(to.again, digest=state.digest))
+            self._begin(to.again, first_digest=state.digest)
             return True
         if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error))
@@ -472,11 +509,22 @@ class RunHistory(
         self.context.note = RunNote(phase, is_active, step, now.failures, storable(why))
         return phase != to.phase and phase == Phase.RUNNING
 
+    def _check_signals(self, to: Advance) -> None:
+        """Raises ``Late`` if the function has heard a signal that was lost, and ``CancelledBefore``."""
+        state = self.state
+        pending = {signal.number: signal for signal in state.signals}
+        for number, checksum in zip(to.heard, to.checksums, strict=False):
+            # A grant that is not pending may have been revoked.
+            signal = pending.pop(number, None)
+            if number > state.signalled or (signal is not None and signal.checksum != checksum):
+                raise Late("The run has received a signal that was not stored.")
+        keeps_steps = to.committed_after is not None or to.result or to.again is not None
+        if keeps_steps and not state.committed and _has_cancel(pending.values()):
+            raise CancelledBefore
+
     def _store_progress(self, to: Advance) -> None:
         state = self.state
         if to.committed_after is not None and not state.committed:
-            if _has_cancel(state.signals):
-                raise CancelledBefore
             self.emit(Committed(to.committed_after))
         # An outcome may be as large as an event, and has a name beside it.
         for start in range(0, len(to.outcomes), PIECE_BYTES):
@@ -525,17 +573,32 @@ class RunHistory(
             name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
         )
 
-    def _begin(self, beginning: Beginning, cause: bytes | None = None) -> None:
+    def _begin(self, beginning: Beginning, cause: bytes | None = None, *, first_digest: bytes = b"") -> None:
         cause = encode_cause(self.context.caused()) if cause is None else cause
+        seed = self._new_seed()
+        version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
+        if version > 1:
+            workflow = self.workflow
+            version = cast("Entity", self._entity).services.run_version(workflow.name, workflow.version, version)
+        sent_digest = digest if version < beginning.version else b""
+        digest = first_digest or digest
+        salted, parent = self._prepare_retention()
+        at, now_us = self.version + 1, self.context.now_us
+        self.emit(Began(version, arguments, digest, seed, at, now_us, RULES, cause, salted, parent, sent_digest))
+        self._wake()
+
+    def _new_seed(self) -> int:
+        """Returns the seed of the next execution, and tells limits that the current one has ended."""
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
-        seed = int(self.context.new_id()[:16], 16) >> 1
-        version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
-        salted, parent = self._prepare_retention()
-        at, now_us = self.version + 1, self.context.now_us
-        self.emit(Began(version, arguments, digest, seed, at, now_us, RULES, cause, salted=salted, parent=parent))
-        self._wake()
+        return int(self.context.new_id()[:16], 16) >> 1
+
+    def _add_signal(self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False) -> None:
+        """Stores a signal, or by default a cancellation."""
+        self.emit(Signalled(name, value, about, self.context.now_us, for_next))
+        if not for_next and (drive := self._drive()) is not None:
+            drive.hear(self.state.signals[-1])
 
     def _prepare_retention(self) -> tuple[bool, str]:
         """Writes the checkpoint behind which earlier histories are removed. Returns ``salted`` and ``parent`` of the
@@ -584,6 +647,10 @@ class RunHistory(
         self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[handler], args))
 
     def _live(self) -> LiveRun | None:
+        drive = self._drive()
+        return drive if drive is not None and drive.is_live else None
+
+    def _drive(self) -> LiveRun | None:
         entity = cast("Entity", self._entity)
         return cast("LiveRun | None", entity.services.live_run(entity.stream))
 
@@ -592,6 +659,12 @@ class RunHistory(
             raise Rejected(f"There is no run of this id: {self._entity.pid} was never started.")
         if self.state.is_over:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
+
+    def _check_not_ending(self, *phases: str) -> None:
+        """Raises ``Rejected`` if the function has ended in one of these phases, although that is not stored yet."""
+        drive = self._drive()
+        if drive is not None and drive.last_phase in phases and self.state.next is None:
+            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {drive.last_phase}).")
 
 
 def _has_digest(workflow: Any, beginning: Beginning, stored: bytes) -> bool:
@@ -606,11 +679,32 @@ def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[byt
 
 
 def _earlier_beginnings(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
-    """The arguments that a ``start`` or ``replace`` of the workflow with this name had under earlier defaults."""
+    """The arguments that the same ``start`` or ``replace`` of the workflow with this name had in other releases.
+
+    Those may have had another version, other defaults, or fewer parameters.
+    """
+    (beginning,) = bound
+    own = beginning.version
+    versions = dict.fromkeys([*range(own, max(own - _VERSIONS_BELOW, 0), -1), 1, *range(own, own + _VERSIONS_ABOVE)])
     for runs in RunHistory.__subclasses__():
         if getattr(runs.workflow, "name", None) == name:
-            for digest in _earlier_digests(runs.workflow.signature, bound[0]):
-                yield (msgspec.structs.replace(bound[0], digest=digest),)
+            signature = runs.workflow.signature
+            digests = [beginning.digest, *_earlier_digests(signature, beginning)]
+            for each in product(versions, _shorter_arguments(signature, beginning), digests):
+                yield (Beginning(*each),)
+
+
+def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[bytes]:
+    """The arguments, and then the same without more and more of the last ones, while those have their defaults."""
+    yield beginning.arguments
+    with suppress(TypeError, msgspec.MsgspecError):
+        members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])
+        while members:
+            members.popitem()
+            arguments = msgspec.msgpack.encode(members)
+            if signature.digest(signature.decode(arguments)) != beginning.digest:
+                return
+            yield arguments
 
 
 HANDLERS: Final = entity_type_of(RunHistory).handlers
@@ -619,7 +713,7 @@ HANDLERS["start"].signature.earlier_arguments = _earlier_beginnings
 HANDLERS["replace"].signature.earlier_arguments = _earlier_beginnings
 
 
-def _has_cancel(signals: list[PendingSignal]) -> bool:
+def _has_cancel(signals: Iterable[PendingSignal]) -> bool:
     return not all(signal.name for signal in signals)
 
 

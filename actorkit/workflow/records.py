@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
@@ -87,6 +88,10 @@ class PendingSignal(msgspec.Struct, frozen=True):
     at_us: int = 0
     """The time when it was sent; 0 if the previous release stored it."""
 
+    @property
+    def checksum(self) -> int:
+        return crc32(self.value, crc32(self.name.encode() + self.about))
+
 
 class Attempts(msgspec.Struct, frozen=True):
     """The attempts of one step so far."""
@@ -118,7 +123,7 @@ class Began(Event):
     parent: str = added(default="")
     """The run that has started it, if the workflow has ``keep``."""
     sent_digest: bytes = added(default=b"")
-    """Set if the caller has a higher version: the digest of ``arguments``, which may have parameters of that version."""
+    """Set if the caller has a higher version: the digest of ``arguments``, which may have newer parameters."""
 
 
 class Told(Event):
@@ -145,6 +150,8 @@ class Rewound(Event):
     """Signals among the dropped outcomes. They are pending again, under new numbers."""
     cuts: tuple[Cut, ...] = added(default=())
     """The channels that lose parts."""
+    seed: int = added(default=0)
+    """Not 0 if the run returns its permits: the seed under which it asks for them from now on."""
 
 
 class Committed(Event):
@@ -293,8 +300,8 @@ class RunState(State):
         if event.parent:
             self.parents = [event.parent]
         self.channels = {channel: (published, 0) for channel, (published, _) in self.channels.items()}
-        self.digest, self.next, self.seed = event.digest, None, event.seed
-        self.observers = {observer: seed for observer, seed in self.observers.items() if not seed}
+        self.digest, self.next = event.digest, None
+        self._reseed(event.seed)
         self.signals, self.next_signals = self.signals + self.next_signals, []
         self.result = self.refusal = b""
         self.not_undone, self.extended_at, self.rewinds, self.compensations = 0, 0, (), {}
@@ -318,6 +325,8 @@ class RunState(State):
     def rewind(self, event: Rewound) -> None:
         self._run()
         self.rewinds += (event.keep,)
+        if event.seed:
+            self._reseed(event.seed)
         for cut in event.cuts:
             self.cuts = with_cut(self.cuts, cut)
             if cut.channel:
@@ -402,6 +411,10 @@ class RunState(State):
         if self.next is None:
             self.parents = list(dict.fromkeys(self.parents[:1] + self.watchers))
             self.watchers, self.observers = [], {}
+
+    def _reseed(self, seed: int) -> None:
+        self.seed = seed
+        self.observers = {observer: seed for observer, seed in self.observers.items() if not seed}
 
     def _run(self) -> None:
         self.phase, self.waiting_for, self.wake_us = Phase.RUNNING, (), 0

@@ -19,6 +19,9 @@ __all__ = ["rewind"]
 
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
+_OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
+"""How the names of the steps begin by which ``limits.permit`` gets and returns permits."""
+_RELAYED: Final = " relayed"
 
 
 async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
@@ -39,26 +42,49 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
         raise Rejected(
             f"The run has committed, so it cannot go back to {outcomes[keep].key}. Fix its code, or terminate it."
         )
-    dropped = [outcome for outcome in outcomes[keep:] if not outcome.is_time and not outcome.is_cancel]
+    dropped = list(filter(_is_step, outcomes[keep:]))
     acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
     if acted and not force:
         raise Rejected(
             f"Rewinding would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects "
             "would remain. Rewind to a later step, or use force."
         )
+    if not force:
+        await _check_relays(region, dropped)
     signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
     cuts = await planned_cuts(journal, str(pid), situation, keep)
-    await Call[None](region, pid, HANDLERS["rewind"], (situation.began_at, situation.chain, keep, signals, cuts))
+    # An earlier rewind that has returned permits counts too: the history must not go back to a seed that is void.
+    returns_permits = any(outcome.is_rewind or outcome.name.startswith(_OF_LIMITS) for outcome in outcomes)
+    plan = situation.began_at, situation.chain, keep, signals, cuts, returns_permits
+    await Call[None](region, pid, HANDLERS["rewind"], plan)
     return [outcome.key for outcome in dropped]
+
+
+def _is_step(outcome: StepOutcome) -> bool:
+    """True for the outcome of a step that the workflow's own code has asked for."""
+    return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
+
+
+async def _check_relays(region: Region, dropped: list[StepOutcome]) -> None:
+    """Raises ``Rejected`` if the run would relay a run that retention has removed, and so wait for ever."""
+    for name in dict.fromkeys(each.name for each in dropped if each.name.endswith(_RELAYED) and "/" in each.name):
+        other = PersistenceId.parse(name.removesuffix(_RELAYED))
+        if not (await Call[RunStatus](region, other, HANDLERS["status"], ())).phase:
+            raise Rejected(
+                f"Rewinding would relay the parts of {other} again, but that run has been removed. Rewind to a later "
+                "step, start that run again, or use force if the code does not relay it any more."
+            )
 
 
 def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
     """The index of the last outcome that has this key, name or label."""
-    steps = [(place, each) for place, each in enumerate(outcomes) if not each.is_time and not each.is_cancel]
+    steps = [
+        (place, each) for place, each in enumerate(outcomes) if not (each.is_time or each.is_cancel or each.is_rewind)
+    ]
     for place, outcome in reversed(steps):
         if step in (outcome.key, outcome.name, ".".join(_called(outcome))) and step:
             return place
-    newest = _listed([outcome.key for _, outcome in reversed(steps)]) or "none"
+    newest = _listed([outcome.key for _, outcome in reversed(steps) if _is_step(outcome)]) or "none"
     raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
 
 
@@ -82,7 +108,7 @@ def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
     """The signal or the cancellation that an outcome has consumed."""
     if outcome.is_cancel:
         return PendingSignal(0, "", b"", b"", outcome.at_us)
-    if outcome.name.startswith(_SIGNAL):
+    if outcome.name.startswith(_SIGNAL) and _is_step(outcome):
         return PendingSignal(0, outcome.name.removeprefix(_SIGNAL), outcome.reply, outcome.digest, outcome.at_us)
     return None
 

@@ -16,7 +16,7 @@ from actorkit.workflow.execution import Execution
 from actorkit.workflow.history import HANDLERS, Activity, Advance, Situation
 from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
 from actorkit.workflow.parts import Channels
-from actorkit.workflow.records import Attempts, Phase, chained
+from actorkit.workflow.records import Attempts, PendingSignal, Phase, chained
 
 __all__ = ["UNSAVED_MAX", "Saver"]
 
@@ -50,7 +50,7 @@ class Saver:
         """True if something waits for the next save, or should be visible soon."""
         self._outcomes: list[StepOutcome] = []
         self._outcomes_bytes = 0
-        self._heard: list[int] = []
+        self._heard: list[PendingSignal] = []
         self._attempts: dict[str, Attempts] = {}
         self._after_stored: list[Callable[[], None]] = []
         self._sent = 0
@@ -59,26 +59,34 @@ class Saver:
         self._commit_is_sent = False
         self._waits: tuple[tuple[str, bytes], ...] = ()
         self._waits_changes = -1
-        self._compensated: set[str] = set()
+        self.compensated: set[str] = set()
         """The steps that have a pending compensation according to the history."""
 
-    def resume(self, situation: Situation) -> None:
-        """Continues a stored history."""
+    def resume(self, situation: Situation, parked: Saver | None = None) -> None:
+        """Continues a stored history. With the saver of a ``parked`` execution, no replay follows."""
         self.began_at, self._chain, self._waits = situation.began_at, situation.chain, situation.waits
         self._sent = self.stored = situation.told
         self._commit_is_sent = self.commit_is_stored = situation.committed
         self._channels.stored = {"": (situation.published, situation.said), **situation.channels}
+        if parked is not None:
+            self.key_salt, self.trace, self.compensated = parked.key_salt, parked.trace, parked.compensated
+            self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
+
+    def has_stored(self, situation: Situation) -> bool:
+        """True if the history is as the last save has left it."""
+        own = self.began_at, self._chain, self._commit_is_sent
+        return own == (situation.began_at, situation.chain, situation.committed)
 
     def compare_compensations(self, execution: Execution, stored: dict[str, str]) -> None:
         """Has the next save correct the stored compensations, after a replay."""
-        self._compensated = {step for step, name in stored.items() if name}
-        execution.compensations.changed.update(dict.fromkeys(sorted(self._compensated)))
+        self.compensated = {step for step, name in stored.items() if name}
+        execution.compensations.changed.update(dict.fromkeys(sorted(self.compensated)))
 
-    def add(self, outcome: StepOutcome, signal: int = 0) -> None:
-        """Adds an outcome, with the number of the signal that it consumes."""
+    def add(self, outcome: StepOutcome, signal: PendingSignal | None = None) -> None:
+        """Adds an outcome, with the signal that it consumes."""
         self._outcomes.append(outcome)
         self._outcomes_bytes += len(outcome.reply) + len(outcome.refusal)
-        if signal:
+        if signal is not None:
             self._heard.append(signal)
 
     def add_attempts(self, attempts: Attempts, after_stored: Callable[[], None] | None = None) -> None:
@@ -123,17 +131,12 @@ class Saver:
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
         if execution is not None:
             more = self._progress_of(execution, is_end=phase == Phase.DONE) | more
+        if self._heard:
+            more["heard"] = tuple(signal.number for signal in self._heard)
+            more["checksums"] = tuple(signal.checksum for signal in self._heard)
         encoded = encode_outcomes(outcomes) if outcomes else b""
         advance = Advance(
-            self.began_at,
-            self._chain,
-            phase,
-            activity,
-            len(outcomes),
-            encoded,
-            tuple(self._heard),
-            waits=self._waits,
-            **more,
+            self.began_at, self._chain, phase, activity, len(outcomes), encoded, waits=self._waits, **more
         )
         self._sent += len(outcomes)
         self._chain = chained(self._chain, encoded)
@@ -162,9 +165,9 @@ class Saver:
 
     def _changed_compensations(self, execution: Execution) -> tuple[tuple[str, str], ...]:
         pending, changed = execution.compensations.pending, execution.compensations.changed
-        steps = [step for step in changed if (step in pending) != (step in self._compensated)]
+        steps = [step for step in changed if (step in pending) != (step in self.compensated)]
         changed.clear()
-        self._compensated.symmetric_difference_update(steps)
+        self.compensated.symmetric_difference_update(steps)
         return tuple((step, pending.get(step, "")) for step in steps)
 
     def _answered(

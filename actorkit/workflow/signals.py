@@ -1,7 +1,7 @@
 """Signals and timers: which of them a run receives next. Pure.
 
 They take effect in the order in which they happened, however late the run is executed. A signal counts from the time
-when it was stored, a timer from the time when it was due, and the timer wins a tie.
+when it was accepted, and a timer from the time when it was due.
 """
 
 from __future__ import annotations
@@ -23,60 +23,65 @@ from actorkit.workflow.work import Step, Wait
 __all__ = ["Signals", "waiting_for"]
 
 _SHOWN_MAX: Final = 20
+_WAKE_US: Final = 100_000
+"""The time that a timer may take to wake a run. A signal that is accepted meanwhile still finds the run waiting."""
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Signals:
     """The pending signals of one run in memory."""
 
-    __slots__ = ("_consumed", "_pending", "_unmatched_at", "are_stale", "is_asking", "known_until_us")
+    __slots__ = ("_unmatched_at", "newest", "pending")
 
     def __init__(self) -> None:
-        self.are_stale = False
-        """True if the history may have signals that nobody has asked it for."""
-        self.is_asking = False
-        self.known_until_us = 0
-        """The time when the last answered request to the history began."""
-        self._pending: list[PendingSignal] = []
-        self._consumed: set[int] = set()
+        self.pending: list[PendingSignal] = []
+        self.newest = 0
+        """The number of the newest signal that the run knows."""
         self._unmatched_at = -1
         """``Execution.waits_changes`` when no pending signal had a wait."""
 
     @property
     def cancel(self) -> PendingSignal | None:
         """The pending cancellation."""
-        return next((signal for signal in self._pending if not signal.name), None)
+        return next((signal for signal in self.pending if not signal.name), None)
 
-    def update(self, signals: Iterable[PendingSignal]) -> None:
-        """Takes the signals that the history has as pending."""
-        self._pending = [signal for signal in signals if signal.number not in self._consumed]
-        self._unmatched_at = -1
+    def resume(self, stored: Iterable[PendingSignal], newest: int) -> None:
+        """Takes the pending signals of a stored history, whose newest signal has this number."""
+        self.pending = [*stored, *(signal for signal in self.pending if signal.number > newest)]
+        self.newest, self._unmatched_at = max(self.newest, newest), -1
 
-    def consume(self, signal: PendingSignal) -> None:
-        self._pending.remove(signal)
-        self._consumed.add(signal.number)
+    def add(self, signal: PendingSignal) -> None:
+        self.pending.append(signal)
+        self.newest, self._unmatched_at = signal.number, -1
 
-    def next_outcome(self, execution: Execution, now_us: int, *, timers_only: bool) -> tuple[StepOutcome, int] | None:
-        """The next signal or due timer as an outcome, with the number of the signal that it consumes, or 0."""
-        signal, step = (None, None) if timers_only else self._first_awaited(execution)
+    def next_outcome(
+        self, execution: Execution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
+    ) -> tuple[StepOutcome, PendingSignal | None] | None:
+        """The next signal or due timer as an outcome, with the signal that it consumes.
+
+        The outcome of a step goes before a timer. It goes after a signal, because it might end the wait for that.
+        """
+        signal, step = (None, None) if timers_only or not self.pending else self._first_awaited(execution)
+        if signal is None and step_has_ended:
+            return None
         timer_us = execution.loop.next_timer_us
-        if timer_us is not None and timer_us <= now_us and (signal is None or timer_us <= signal.at_us):
-            if (self.are_stale or self.is_asking) and timer_us > self.known_until_us:
-                return None
+        if cancel_first and not execution.committed and (cancel := self.cancel) is not None:
+            signal, step = cancel, None
+        elif timer_us is not None and timer_us <= now_us and (signal is None or timer_us + _WAKE_US <= signal.at_us):
             # Only this timer fires: the function may cancel a later one that is overdue as well.
-            return StepOutcome(TIME, 0, b"", now_us, msgspec.msgpack.encode(timer_us)), 0
+            return StepOutcome(TIME, 0, b"", now_us, msgspec.msgpack.encode(timer_us)), None
         if signal is None:
             return None
-        self.consume(signal)
+        self.pending.remove(signal)
         if step is None:
-            return StepOutcome(CANCELLED, 1, b"", now_us), signal.number
-        return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal.number
+            return StepOutcome(CANCELLED, 1, b"", now_us), signal
+        return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal
 
     def _first_awaited(self, execution: Execution) -> tuple[PendingSignal | None, Step[Any] | None]:
         """The oldest signal that is a cancellation or has a wait, with the oldest such wait."""
         if self._unmatched_at == execution.waits_changes:
             return None, None
-        for signal in self._pending:
+        for signal in self.pending:
             if not signal.name:
                 if not execution.committed:
                     return signal, None

@@ -1,0 +1,76 @@
+"""Parking: keeps the executions of waiting runs whose replay would be long.
+
+A parked run is stored as waiting like any other, so this is only a cache. Without it, a run that waits in a loop, as
+for the permits of a limit, would replay its whole history in each round.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+__all__ = ["Parking"]
+
+_OUTCOMES_MIN: Final = 32
+"""A shorter history is replayed in less than a millisecond."""
+_OUTCOMES_MAX: Final = 200_000
+"""The outcomes of all parked runs. They stand in for memory, because each task of a run has some."""
+_RUNS_MAX: Final = 1_000
+_PARKED_MAX_S: Final = 3_600.0
+_PROTECTED_S: Final = 60.0
+"""A run is not displaced sooner. If runs wake in turns, each would otherwise be displaced just before its turn."""
+
+
+class _Entry(NamedTuple):
+    value: object
+    outcomes: int
+    since_s: float
+    drop: Callable[[], None]
+    expiry: asyncio.TimerHandle
+
+
+class Parking:
+    """The parked runs of one node, oldest first."""
+
+    def __init__(self) -> None:
+        self.outcomes_min = _OUTCOMES_MIN
+        self._entries: dict[str, _Entry] = {}
+        self._outcomes = 0
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def park(self, stream: str, value: object, outcomes: int, drop: Callable[[], None]) -> bool:
+        """Keeps the value of a run with so many outcomes until it calls ``drop``. False: the value is not kept."""
+        if not self.outcomes_min <= outcomes <= _OUTCOMES_MAX:
+            return False
+        self._drop(stream)
+        loop = asyncio.get_running_loop()
+        while len(self._entries) >= _RUNS_MAX or self._outcomes + outcomes > _OUTCOMES_MAX:
+            oldest = next(iter(self._entries))
+            if loop.time() - self._entries[oldest].since_s < _PROTECTED_S:
+                return False
+            self._drop(oldest)
+        expiry = loop.call_later(_PARKED_MAX_S, self._drop, stream)
+        self._entries[stream] = _Entry(value, outcomes, loop.time(), drop, expiry)
+        self._outcomes += outcomes
+        return True
+
+    def take(self, stream: str) -> object:
+        """Removes and returns the value of a run; ``None``: it is not parked."""
+        entry = self._entries.pop(stream, None)
+        if entry is None:
+            return None
+        entry.expiry.cancel()
+        self._outcomes -= entry.outcomes
+        return entry.value
+
+    def close(self) -> None:
+        for stream in list(self._entries):
+            self._drop(stream)
+
+    def _drop(self, stream: str) -> None:
+        if (entry := self._entries.get(stream)) is not None:
+            self.take(stream)
+            entry.drop()

@@ -1,0 +1,41 @@
+"""What a drive does differently for a history that was rewound. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from actorkit.workflow.execution import Execution
+from actorkit.workflow.outcomes import StepOutcome
+from actorkit.workflow.work import Step
+
+__all__ = ["AfterRewind"]
+
+
+class AfterRewind:
+    """Stands between the execution of a rewound run and its dispatcher."""
+
+    def __init__(self, dropped_ends: dict[str, bytes]) -> None:
+        self._dropped_ends = dropped_ends
+        self._withheld: list[Step[Any]] = []
+
+    def admit(self, execution: Execution, asked: list[Step[Any]]) -> list[Step[Any]]:
+        """Returns the steps for the dispatcher. Those in a block that waits for its permit again are returned later."""
+        steps, self._withheld = self._withheld + asked, []
+        admitted: list[Step[Any]] = []
+        for step in steps:
+            # The dispatcher stops an abandoned step without starting it.
+            would_run = step.is_needed or not step.is_abandoned
+            waits = would_run and not execution.suspended.isdisjoint(step.scopes)
+            (self._withheld if waits else admitted).append(step)
+        return admitted
+
+    def forget_steps(self) -> None:
+        """Forgets the withheld steps, before all open steps are given to ``admit`` again."""
+        self._withheld = []
+
+    def restored(self, outcome: StepOutcome) -> StepOutcome:
+        """Gives a wait for a run that retention has removed the end that the wait had before the rewind."""
+        reply = self._dropped_ends.get(outcome.name) if outcome.refusal and not outcome.digest else None
+        return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, refusal=b"")
