@@ -31,7 +31,7 @@ def test_protocol_logic_calls_nothing_impure() -> None:
     assert found == []
 
 
-DOCUMENTED = {"_getframe", "_get_running_loop", "_set_running_loop"}
+DOCUMENTED = {"_getframe", "_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task"}
 """Names of the standard library that are for everybody, whatever they look like."""
 MAY_BE_DERIVED_FROM = {"ClientWebSocketResponse"}
 """Of aiohttp, aiosqlite and asyncpg: there is a parameter for such a class."""
