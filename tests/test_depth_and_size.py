@@ -7,12 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 import pytest
 
 from actorkit import ActorSystem, Event, HandlerFailed, PersistentActor, State, applies, command, query
+from actorkit.clock import SystemClock
 from actorkit.errors import ValueTooLarge
 from actorkit.persistence.encoding import DEPTH_MAX
 from actorkit.problems import Problem
@@ -55,6 +56,10 @@ class Nursery(PersistentActor[Garden, Planted], name="depth-nursery"):
         self.emit(Planted(nested(Link, levels)))
 
     @command
+    def swell(self, size: int) -> None:
+        self.emit(Planted(anything="x" * size))
+
+    @command
     def answer(self, levels: int) -> Link:
         return nested(Link, levels)
 
@@ -68,6 +73,8 @@ class Nursery(PersistentActor[Garden, Planted], name="depth-nursery"):
                     self.emit(Planted(anything=large))
                 elif kind == "messages":
                     self.send(self.get(Nursery, "other").plant(anything=large))
+                elif kind == "cancellations":
+                    self.forget(f"{number:900000}")
                 else:
                     self.remind(str(number), self.plant(anything=large), after=timedelta(days=1))
 
@@ -154,6 +161,50 @@ async def test_a_command_that_stores_too_much_keeps_nothing_even_if_it_catches_t
         assert await nursery.events() == 0
         await nursery.fill(kind, 35)
         assert await nursery.events() == (36 if kind == "events" else 1)
+
+
+async def test_cancelled_reminders_count_towards_the_size_of_a_command() -> None:
+    async with ActorSystem() as system:
+        with pytest.raises(HandlerFailed, match="exceed the limit of 32000000 bytes"):
+            await system.get(Nursery, "n").fill("cancellations", 36)
+
+
+async def test_an_event_beyond_a_limit_is_not_called_a_wrong_type() -> None:
+    async with ActorSystem() as system:
+        nursery = system.get(Nursery, "n")
+        for call, limit in ((nursery.swell(1_100_000), "the limit is 1000000"), (nursery.grow(250), "200 levels")):
+            with pytest.raises(HandlerFailed, match=rf"\(ValueTooLarge: The event Planted .*{limit}") as failed:
+                await call
+            assert isinstance(failed.value.__cause__, ValueTooLarge)
+            assert "declared type" not in str(failed.value)
+
+
+class SlowNursery(Nursery, name="depth-slow-nursery"):
+    runs: ClassVar[int] = 0
+
+    @command
+    def fill_slowly(self) -> None:
+        SlowNursery.runs += 1
+        JumpingClock.ahead_s += 60
+        for _ in range(36):
+            self.emit(Planted(anything=bytes(900_000)))
+
+
+class JumpingClock(SystemClock):
+    ahead_s = 0.0
+
+    def lease_s(self) -> float:
+        return super().lease_s() + JumpingClock.ahead_s
+
+
+async def test_a_command_that_outlasts_the_lease_on_its_way_to_the_limit_reports_the_limit(tmp_path: Path) -> None:
+    async with ActorSystem(f"sqlite:///{tmp_path}/garden.db", shards=1, clock=JumpingClock()) as system:
+        nursery = system.get(SlowNursery, "n")
+        assert await nursery.events() == 0
+        with pytest.raises(HandlerFailed, match="exceed the limit of 32000000 bytes"):
+            await nursery.fill_slowly.options(deadline_s=0.001)()
+        assert await nursery.events() == 0
+    assert SlowNursery.runs == 1
 
 
 async def test_an_argument_beyond_a_limit_is_a_413_for_http_clients() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
@@ -59,6 +59,9 @@ class PersistentActor(Generic[S, E]):
     __size_is_limited__: ClassVar[bool] = True
     __keep__: ClassVar[timedelta | None] = None
     """For built-in entities: the age of a checkpoint or deletion at which the records before it are removed."""
+    __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
+    """For built-in entities: converts a command's name and JSON from the inbox into its arguments, or returns ``None``
+    if the JSON has the command's own parameters."""
 
     if TYPE_CHECKING:
 
@@ -143,7 +146,7 @@ class PersistentActor(Generic[S, E]):
 
         Raises:
             DeclarationError: An event's class is not declared, or a value does not match its field's type.
-            ValueTooLarge: The command has emitted more than 32 MB.
+            ValueTooLarge: An event exceeds 1 MB or 200 levels, or the command has emitted more than 32 MB.
             RuntimeError: Called outside of a command.
         """
         decision, entity = self.__deciding("emits events"), self._entity
@@ -274,7 +277,11 @@ class PersistentActor(Generic[S, E]):
         Args:
             name: The name that was given to `remind`.
         """
-        self.__deciding("cancels reminders").reminders[name] = Reminder(name, 0)
+        decision = self.__deciding("cancels reminders")
+        decision.size_bytes += len(name) + _RECORD_BYTES
+        if decision.size_bytes > _COMMAND_MAX_BYTES:
+            self.__too_large(decision)
+        decision.reminders[name] = Reminder(name, 0)
 
     def delete(self) -> None:
         """Delete this entity, by appending the built-in event ``Deleted``.
@@ -310,7 +317,7 @@ class PersistentActor(Generic[S, E]):
             return False
         try:
             payload, _ = entity_type.codec.encode(Checkpoint(entity_type.state_encoding.encode(entity.state)))
-        except DeclarationError:
+        except (DeclarationError, ValueTooLarge):
             return False
         self.__count(decision, payload)
         decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))
@@ -331,7 +338,7 @@ class PersistentActor(Generic[S, E]):
                 f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
                 "Split the work into several commands."
             )
-            decision.ending = decision.failure(error)
+            decision.ending, decision.is_too_large = decision.failure(error), True
             raise error
 
     def __itself__(self) -> EntityReference:

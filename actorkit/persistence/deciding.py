@@ -87,6 +87,8 @@ class Decision(msgspec.Struct, eq=False):
     """The context inside an ``actorkit.context`` block of the handler."""
     onward: Trace | None = None
     """The call's trace with the command's own span as the parent, if it has a span."""
+    is_too_large: bool = False
+    """True if the command has failed for its size. Getting there may have used up the lease and the deadline."""
 
     # ---------------------------------------------------------------------------------- what handlers use as `context`
 

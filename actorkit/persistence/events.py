@@ -26,7 +26,7 @@ from actorkit.errors import (
     UnknownEventVersion,
     ValueTooLarge,
 )
-from actorkit.persistence.encoding import UNDECODABLE, Encoding
+from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.persistence.meaning import altered
 from actorkit.persistence.models import loaded
 
@@ -221,7 +221,8 @@ class EventCodec:
         """The bytes to be stored, and the event as every later replay will see it.
 
         Raises ``DeclarationError`` if the event is not a declared one, or a value does not fit its declared type or
-        would come back as another: what could not be read again must not be written.
+        would come back as another: what could not be read again must not be written. Raises ``ValueTooLarge`` if it
+        exceeds a limit.
         """
         cls = type(event)
         encoding = self.encodings.get(cls)
@@ -233,9 +234,7 @@ class EventCodec:
         try:
             return encoding.store(event)
         except ValueTooLarge as error:  # its repr may be huge, or too deep to compute
-            raise DeclarationError(
-                f"A value in {cls.__qualname__} does not match its declared type: {error}"
-            ) from error
+            raise ValueTooLarge(f"The event {cls.__qualname__} exceeds a limit. {error}") from None
         except TypeError as error:
             raise DeclarationError(
                 f"A value in {repr(event)[:100]} does not match its declared type: {error}"
@@ -257,6 +256,7 @@ class EventCodec:
                 f"{repr(event)[:100]} cannot be stored in version {version}, because its @downcasts function failed: "
                 f"{error!r}"
             ) from error
+        check_size(f"the event {type(event).__qualname__} in version {version}", lowered)
         if why is not None:
             raise DeclarationError(
                 f"{repr(event)[:100]} cannot be stored in version {version}, which @downcasts requires: {why}. Emit "
