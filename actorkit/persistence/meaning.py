@@ -41,6 +41,8 @@ NO_DEFAULT: Final = object()
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
 """Classes for which an equal value will do: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
+_SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
+"""Database drivers return their own subclass of ``UUID``."""
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
@@ -77,7 +79,7 @@ def _altered(meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None
             if cls in _ATOMS and _altered(these, those, name) is None:
                 continue
         for one, other in zip(these, those, strict=True) if len(classes) > 1 or others != classes else ():
-            is_alike = one == other if type(other) in _EQUAL_IS_ENOUGH else is_same_model(cls, type(other))
+            is_alike = one == other if type(other) in _SUBCLASS_IS_ENOUGH else is_same_model(cls, type(other))
             if type(other) is not cls and not is_alike:
                 return _differs(name, one, other)
         if (why := _altered_of(cls, these, those, name)) is not None:
@@ -147,11 +149,24 @@ def _on_the_clock(moment: datetime | time) -> tuple[object, ...]:
 
 
 def _differs(name: str, meant: Any, kept: Any) -> str:
-    way_out = ". Declare it as tuple[...] to keep it" if (meant.__class__, kept.__class__) == (tuple, list) else ""
     return (
         f"{name or 'the value'} is {repr(meant)[:_SHOWN_CHARS]}, but would be read back as "
-        f"{repr(kept)[:_SHOWN_CHARS]}{way_out}"
+        f"{repr(kept)[:_SHOWN_CHARS]}{_remedy(meant.__class__, kept.__class__)}"
     )
+
+
+def _remedy(meant: type[Any], kept: type[Any]) -> str:
+    if (meant, kept) == (tuple, list):
+        return ". Declare it as tuple[...] to keep it"
+    if meant is kept:
+        return ""
+    if issubclass(meant, kept):
+        return f". A subclass is not stored, so convert the {meant.__name__} to a plain {kept.__name__}"
+    if meant in _EQUAL_IS_ENOUGH or meant in (list, dict):
+        return f". Give a value of the declared type, {kept.__name__}, also as a default"
+    if kept in (str, int, list, dict):
+        return f". Declare the type {meant.__name__} there, or give the value in its JSON form"
+    return ""
 
 
 def shared(value: Any) -> str | None:

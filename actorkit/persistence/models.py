@@ -39,6 +39,7 @@ from actorkit.persistence.model_types import (
     name_of,
     without_validators,
 )
+from actorkit.persistence.shapes import flattened, reshaped
 
 __all__ = [
     "CLASS_KEY",
@@ -59,13 +60,15 @@ CLASS_KEY: Final = "__model__"
 _UNSET_KEY: Final = "__unset__"
 """Lists the fields that are not in ``model_fields_set``. Their values are stored too, since a default may change."""
 _EXTRA_KEY: Final = "__extra__"
+_SHAPES_KEY: Final = "__types__"
+"""Holds the shape of each field whose declared type does not say how to read all of it. See ``shapes``."""
 
 
 def dumped(value: Any) -> Any:
     """msgspec's ``enc_hook``: returns the stored form of a model."""
     cls = value.__class__
     if not is_model(cls):
-        raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+        raise TypeError(f"a {cls.__name__} cannot be stored here. Declare its type in a model, or give its JSON form")
     try:
         return layout_of(cls).dump(value)
     except DeclarationError as error:  # A subclass of the declared model may be unfit for storing.
@@ -77,6 +80,7 @@ def shown(value: Any) -> Any:
     stored = dumped(value)
     del stored[CLASS_KEY]
     stored.pop(_UNSET_KEY, None)
+    stored.pop(_SHAPES_KEY, None)
     extra = stored.pop(_EXTRA_KEY, {})
     return stored["root"] if value.__pydantic_root_model__ else {**stored, **extra}
 
@@ -160,6 +164,9 @@ class Layout:
         """Fields with one possible value, such as the discriminator of a union."""
         self.generated = frozenset(name for name, field in cls.model_fields.items() if field.default_factory)
         """Fields that have a ``default_factory``."""
+        self._untyped = [field.name for field in declared.fields if _has_any(field.type)]
+        if self._keeps_extra:
+            self._untyped.append(_EXTRA_KEY)
 
     def _field(self, name: str, field: Any) -> tuple[str, Any, Any]:
         try:
@@ -213,10 +220,18 @@ class Layout:
             stored[_UNSET_KEY] = sorted(unset)
         if self._keeps_extra and model.model_extra:
             stored[_EXTRA_KEY] = model.model_extra
+        for name in self._untyped:
+            if name in stored:
+                stored[name], shape = flattened(stored[name])
+                if shape is not None:
+                    stored.setdefault(_SHAPES_KEY, {})[name] = shape
         return stored
 
     def load(self, stored: Any, strict: bool) -> Any:
         """Builds the model. Raises ``ValueError`` or ``TypeError`` if a value does not have its field's type."""
+        if self._untyped and stored.__class__ is dict and (shapes := stored.get(_SHAPES_KEY)):
+            names = (name for name in self._untyped if name in shapes and name in stored)
+            stored = stored | {name: reshaped(stored[name], shapes[name]) for name in names}
         try:
             fields = _converted(stored, self._struct, strict)
         except msgspec.ValidationError as error:
@@ -244,6 +259,18 @@ class Layout:
 def layout_of(cls: Any) -> Layout:
     """Returns the layout of a model class."""
     return Layout(cls)
+
+
+def _has_any(info: inspect.Type) -> bool:
+    """True if there is an ``Any`` in the type, outside of other models."""
+    for part in parts_of_type(info, within_models=False):
+        cls = part.cls if isinstance(part, inspect.CustomType) else None
+        if isinstance(cls, type) and issubclass(cls, Choice) and cls.others is not NODEFAULT:
+            if _has_any(inspect.type_info(cls.others)):
+                return True
+        elif isinstance(part, inspect.AnyType):
+            return True
+    return False
 
 
 def _is_native(declared: Any) -> bool:
