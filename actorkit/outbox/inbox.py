@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from decimal import Decimal
 from typing import Final
 
 import msgspec
@@ -21,8 +22,9 @@ from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import InboxStore, Posted, Taken
 from actorkit.outbox.relay import Relay
-from actorkit.persistence.calls import Handler
+from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.messages import posted_call
 from actorkit.persistence.records import StoredCall, encode_rejection, encode_stored_call
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
@@ -77,7 +79,7 @@ class Inbox:
 
     async def _take(self, page: list[Posted]) -> bool:
         placed = ((posted, self._region.shard_of(f"{posted.type}/{posted.id}")) for posted in page)
-        taken = [message_of(posted, shard.number, self._region.handler) for posted, shard in placed if shard.direct]
+        taken = [message_of(posted, shard.number, self._region.known) for posted, shard in placed if shard.direct]
         if taken:
             await self._store.take_in(taken, time_us=self._clock.wall_us())
             for number in {each.shard for each in taken}:
@@ -85,18 +87,15 @@ class Inbox:
         return bool(taken)
 
 
-def message_of(posted: Posted, shard: int, find_handler: Callable[[str, str], Handler]) -> Taken:
+def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType]) -> Taken:
     """The message that a posted command becomes, or its refusal where this program has nothing that it fits."""
     stream = f"{posted.type}/{posted.id}"
     try:
         if posted.fault:
             raise ValueError(posted.fault)
         PersistenceId.checked(posted.type, posted.id)
-        handler = find_handler(posted.type, posted.command)
-        if handler.kind != "command":
-            raise TypeError(f"{posted.command!r} is a query, and its reply would be discarded. Post commands only")
+        handler, args = posted_call(find_type(posted.type), posted.command, posted.arguments)
         signature = handler.signature
-        args = signature.from_json(posted.arguments)
         call = StoredCall(stream, posted.command, signature.encode(args), digest=signature.digest(args))
     except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
         call = StoredCall(stream, posted.command, _as_given(posted.arguments))
@@ -108,6 +107,11 @@ def message_of(posted: Posted, shard: int, find_handler: Callable[[str, str], Ha
 def _as_given(arguments: str) -> bytes:
     """Arguments that fit nothing, to be looked at, and to be tried again with another release."""
     try:
-        return msgspec.msgpack.encode(msgspec.json.decode(arguments))
-    except (*UNDECODABLE, OverflowError):
+        return msgspec.msgpack.encode(msgspec.json.Decoder(float_hook=_exactly).decode(arguments))
+    except (*UNDECODABLE, ArithmeticError):
         return msgspec.msgpack.encode({"arguments": arguments})
+
+
+def _exactly(number: str) -> float | str:
+    """A number as a float, or as text if a float would lose digits, which a ``Decimal`` parameter needs."""
+    return float(number) if Decimal(repr(float(number))) == Decimal(number) else number

@@ -7,6 +7,7 @@ themselves in MessagePack. They are recognised by their classes, and cost nothin
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
@@ -19,9 +20,9 @@ import msgspec
 from msgspec import inspect
 
 from actorkit.errors import DeclarationError, ValueTooLarge
-from actorkit.persistence.meaning import altered, fields_of, is_deeper_than, parts_of
+from actorkit.persistence.meaning import altered, fields_of, is_deeper_than, parts_of, within
 from actorkit.persistence.model_types import Foreign, is_model, storable
-from actorkit.persistence.models import dumped, layout_of, loaded, parts_of_type
+from actorkit.persistence.models import dumped, layout_of, loaded, parts_of_type, validated
 
 __all__ = [
     "CONTENT_MAX_BYTES",
@@ -32,6 +33,7 @@ __all__ = [
     "check_size",
     "encoder_of",
     "plain_fields",
+    "read_json",
 ]
 
 CONTENT_MAX_BYTES: Final = 1_000_000
@@ -155,6 +157,21 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
             f"Cannot store or send {name}, which is too large: {len(data)} bytes as MessagePack, and the limit is "
             f"{limit}. Store large data elsewhere and pass a reference to it."
         )
+
+
+def read_json(text: str | msgspec.Raw, declared: Any) -> Any:
+    """Reads and validates JSON that another program wrote, where numbers may be text and datetimes may be seconds."""
+    value = msgspec.json.decode(text, type=declared, strict=False, dec_hook=validated)
+    # msgspec leaves an omitted field of a dataclass to the class, and then does not store it. But defaults may change.
+    left = [value]
+    while left:
+        part = left.pop()
+        if dataclasses.is_dataclass(part) and not isinstance(part, type):
+            for field in dataclasses.fields(part):
+                if field.default is not dataclasses.MISSING:
+                    object.__setattr__(part, field.name, getattr(part, field.name))
+        left += within(part) or ()
+    return value
 
 
 def _too_deep(name: str) -> ValueTooLarge:

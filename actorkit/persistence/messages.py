@@ -20,7 +20,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.persistence.signatures import Signature
 
-__all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "Delivered", "delivered", "settlements_of"]
+__all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", "posted_call", "settlements_of"]
 
 
 class _Delivery:
@@ -35,6 +35,9 @@ DELIVERY: Final = Handler("command", Signature(_Delivery.__qualname__, _Delivery
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
+
+POSTED: Final = "inbox/"
+"""The prefix of the sender of a message that came from the inbox."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
@@ -53,10 +56,15 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         stored: StoredCall | None = None
         try:
             stored = decode_stored_call(data)
-            handler = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
-            if handler is None or handler.kind != "command":
-                raise TypeError("the entity has no such command")
-            args = handler.signature.decode_sent(stored.arguments, stored.digest)
+            if not (stored.digest or stored.causation) and sender.startswith(POSTED):
+                # A dead-lettered row is being retried. Its arguments have never been converted or validated.
+                given = msgspec.json.encode(msgspec.msgpack.decode(stored.arguments)).decode()
+                handler, args = posted_call(entity_type, stored.handler, given)
+            else:
+                known = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
+                if known is None or known.kind != "command":
+                    raise TypeError("the entity has no such command")
+                handler, args = known, known.signature.decode_sent(stored.arguments, stored.digest)
         except Exception as error:
             what = "a message" if stored is None else f"{stored.handler!r}"
             why = f"{what} from {sender} cannot be handled by this version of the program: {error}"
@@ -67,6 +75,19 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         call.command_id = f"{sender}:{number:x}" if reminder is None else f"{sender}:{reminder}:{number:x}"
         call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent, stored.origin)
         yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0])
+
+
+def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[Handler, tuple[Any, ...]]:
+    """Returns the handler and the arguments for a row of the inbox. Raises ``TypeError`` if the row is unsuitable."""
+    convert = entity_type.cls.__posted__
+    args = None if convert is None else convert(command, arguments.removeprefix("\ufeff"))
+    handler = entity_type.by_stored_name.get(command)
+    if handler is None:
+        commands = sorted(name for name, each in entity_type.by_stored_name.items() if each.kind == "command")
+        raise TypeError(f"{entity_type.name} has no handler {command!r}. Its commands are: {', '.join(commands)}.")
+    if handler.kind != "command":
+        raise TypeError(f"{command!r} is a query, and its reply would be discarded. Post commands only")
+    return handler, handler.signature.from_json(arguments) if args is None else args
 
 
 def settlements_of(delivery: Call[Any]) -> list[Settlement]:

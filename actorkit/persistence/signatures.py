@@ -20,10 +20,10 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_
 import msgspec
 
 from actorkit.errors import DeclarationError, ValueTooLarge
-from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields
+from actorkit.persistence.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.persistence.meaning import NO_DEFAULT, canonical, fields_of
 from actorkit.persistence.model_types import storable
-from actorkit.persistence.models import dumped, validated
+from actorkit.persistence.models import dumped
 from actorkit.persistence.varying_defaults import earlier_defaults
 
 __all__ = ["Signature", "hints_of"]
@@ -167,8 +167,7 @@ class Signature:
         Raises ``TypeError`` where they do not fit the signature.
         """
         try:
-            text = arguments.removeprefix("\ufeff")
-            given = msgspec.json.decode(text, type=self._struct, strict=False, dec_hook=validated)
+            given = read_json(arguments.removeprefix("\ufeff"), self._struct)
             return msgspec.structs.astuple(self._arguments.store(given)[1])
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._about_arguments(error)) from error

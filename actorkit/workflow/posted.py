@@ -1,0 +1,126 @@
+"""Reads the commands for runs that other programs post as JSON, through the SQL inbox. Pure.
+
+A run's own commands take serialized values. A row of the inbox has the workflow's arguments by name, or a signal with
+the name of its class, and is converted into the call that a Python caller would have made.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from types import FunctionType, ModuleType
+from typing import Any, Final, cast
+
+import msgspec
+
+from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size, read_json
+from actorkit.persistence.model_types import storable
+from actorkit.persistence.signatures import Signature
+from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning
+from actorkit.workflow.run import digest_of
+
+__all__ = ["PostedCommands"]
+
+_COMMANDS: Final = ("start", "signal", "cancel", "replace", "terminate")
+_DIGEST_BYTES: Final = 16
+
+
+class _Signal(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+    value: msgspec.Raw = msgspec.Raw(b"{}")
+    about: Any = None
+
+
+class PostedCommands:
+    """The ``__posted__`` of one workflow's runs."""
+
+    def __init__(
+        self, name: str, function: Callable[..., Any], signature: Signature, beginning: Callable[..., Beginning]
+    ) -> None:
+        self._name = name
+        self._function = function
+        self._signature = signature
+        self._begin = signature.taking_bound(beginning)
+        self._signals: dict[str, tuple[Any, Encoding]] = {}
+        """The classes that have been found, by name."""
+
+    def __call__(self, command: str, arguments: str) -> tuple[Any, ...] | None:
+        """Returns the arguments for the run's command, or ``None`` if the JSON has that command's own parameters.
+
+        Raises ``TypeError`` if the command or the JSON is unsuitable.
+        """
+        if command not in HANDLERS:
+            raise TypeError(f"A run of {self._name} has no command {command!r}. Post one of {', '.join(_COMMANDS)}.")
+        if command in ("start", "replace") and not _is_serialized(command, arguments):
+            return (self._begin(*self._signature.from_json(arguments)),)
+        if command == "signal" and not _is_serialized(command, arguments):
+            return self._signal(arguments)
+        return None
+
+    def _signal(self, arguments: str) -> tuple[str, bytes, bytes]:
+        try:
+            signal = msgspec.json.decode(arguments, type=_Signal)
+        except UNDECODABLE as error:
+            raise TypeError(
+                f'A signal for {self._name} is posted as {{"name": "Approval", "value": {{...}}}}, with an optional '
+                f'"about": {error}'
+            ) from error
+        if signal.name not in self._signals:
+            cls = self._class_named(signal.name)
+            self._signals[signal.name] = storable(cls), Encoding(cls, f"{signal.name} cannot be a signal")
+        declared, encoding = self._signals[signal.name]
+        try:
+            given = read_json(signal.value, declared)
+        except UNDECODABLE as error:
+            raise TypeError(f"The value is not a valid {signal.name}: {error}") from error
+        value, _ = encoding.store(given, signal.name)
+        check_size(signal.name, value, GIVEN_MAX_BYTES)
+        return signal.name, value, b"" if signal.about is None else digest_of(signal.about)
+
+    def _class_named(self, name: str) -> type[Any]:
+        """Finds a signal's class among what the workflow's module has, or else its imports. Imports nothing."""
+        function = inspect.unwrap(self._function)
+        visible = [*_enclosed(function), *function.__globals__.values(), str, int, float, bool, list, dict]
+        found = _classes(name, visible) or _classes(name, _imported(visible))
+        if len(found) != 1:
+            raise TypeError(
+                f"The workflow {self._name} sees {len(found) or 'no'} classes named {name!r}. Give the name of the "
+                f"class in run.wait(...), and import that class in the module {function.__module__}."
+            )
+        return found.pop()
+
+
+def _is_serialized(command: str, arguments: str) -> bool:
+    """True if the JSON has the command's own parameters, with MessagePack in base64, as earlier releases required."""
+    try:
+        args = HANDLERS[command].signature.from_json(arguments)
+        value, digest = args[1:] if command == "signal" else (args[0].arguments, args[0].digest)
+        msgspec.msgpack.decode(value)
+    except (TypeError, *UNDECODABLE):
+        return False
+    return command != "signal" or len(digest) in (0, _DIGEST_BYTES)
+
+
+def _enclosed(function: FunctionType) -> Iterator[object]:
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # The variable has no value yet.
+            yield cell.cell_contents
+
+
+def _imported(values: Iterable[object]) -> Iterator[object]:
+    """Yields the contents of the modules among the values, and of the modules that define the functions among them."""
+    namespaces: dict[int, dict[str, Any]] = {}
+    for value in values:
+        # ``isinstance`` would evaluate lazy proxies, such as Flask's ``request``.
+        if type(value) is FunctionType:
+            namespaces[id(value.__globals__)] = value.__globals__
+        elif type(value) is ModuleType:
+            namespaces[id(vars(value))] = vars(value)
+    for namespace in namespaces.values():
+        yield from [*namespace.values()]
+
+
+def _classes(name: str, values: Iterable[object]) -> set[type[Any]]:
+    classes = (cast("type[Any]", value) for value in values if issubclass(type(value), type))
+    return {cls for cls in classes if cls.__name__ == name}
