@@ -274,8 +274,8 @@ class Region:
         if len(found) != 1:
             what = "no entity class" if not found else f"{len(found)} entity classes"
             raise ConfigurationError(
-                f"The program of node {self._node.name} has {what} named {name!r}. Import the right class there, and "
-                "pass it in ActorSystem(entities=[...])."
+                f"The program of node {self._node.name} has {what} named {name!r}. Check the name, and import the "
+                "right class or @workflow function there. Pass a class in ActorSystem(entities=[...])."
             )
         return self.register(found[0].cls)
 

@@ -26,9 +26,13 @@ def call_with_django(function: Callable[[], T]) -> T:
 
 
 async def recover_django(error: Exception) -> None:
-    """After a database error in an ``async`` step, drops the broken connection in the thread of Django's async ORM."""
-    database_error = getattr(sys.modules.get("django.db"), "Error", None)
-    if database_error is not None and any(isinstance(each, database_error) for each in (error, error.__cause__)):
+    """Drops a broken connection in the thread of Django's async ORM, after an ``async`` step has failed with it.
+
+    All async code shares that connection, so closing it after every step would break the cursors of others.
+    """
+    db = sys.modules.get("django.db")
+    broken = tuple(getattr(db, name) for name in ("InterfaceError", "OperationalError") if hasattr(db, name))
+    if isinstance(error, broken) or isinstance(error.__cause__, broken):
         await import_module("asgiref.sync").sync_to_async(_close_old_connections)()
 
 

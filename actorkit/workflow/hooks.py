@@ -75,7 +75,7 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
         inspect.signature(function).bind(None)
     except TypeError:
         raise DeclarationError(f"The step hook {name} must take one argument, a StepAttempt.") from None
-    hook, is_async = StepHook(function), inspect.isasyncgenfunction(function)
+    hook, is_async = StepHook(), inspect.isasyncgenfunction(function)
     manager: Any = asynccontextmanager if is_async else contextmanager
     hooks[hook] = is_async, manager(function)
     return hook

@@ -9,6 +9,8 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
+from actorkit.workflow.captures import Captures, callers
+from actorkit.workflow.closures import guarded
 from actorkit.workflow.dependencies import injected_parameters
 from actorkit.workflow.execution import current_execution
 from actorkit.workflow.failures import mark_permanent
@@ -44,6 +46,7 @@ class StepFunction(Generic[P, R]):
         self.attempts = attempts
         self.timeout_s = timeout_s
         self._declared = function
+        self._is_local = current_execution() is not None
         self._slot: Slot = "task" if is_async else "thread"
         self._needs = injected_parameters(function)
         stored = _without(function, set(self._needs)) if self._needs else function
@@ -58,8 +61,15 @@ class StepFunction(Generic[P, R]):
         bound = signature.bind(args, kwargs)
         # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
         kept = bound if signature.arguments_are_values else signature.encode(bound)
-        work = FunctionCall(partial(self._begin, kept), self.attempts, self.timeout_s, self._slot)
+        begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept)
+        # A function that workflow code has declared can also use its variables.
+        captures = Captures(execution.memory, self._declared, callers()) if self._is_local else None
+        if captures is not None and captures.variables:
+            begin = partial(guarded, execution, begin, captures.variables)
+        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot)
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
+        if captures is not None:
+            begun.request = captures.request()
         if signature.has_records:
             begun.earlier_digests = partial(signature.earlier_digests, bound)
         result: R = await begun.future
