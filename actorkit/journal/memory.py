@@ -13,6 +13,7 @@ from itertools import chain, islice
 from typing import TypeAlias
 
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
+from actorkit.journal.bulk import OUTCOME_MAX_BYTES, UNDECIDED, AskedKey, Skimmed
 from actorkit.journal.checks import (
     NUMBER_BITS,
     STARTS_MAX_BYTES,
@@ -286,6 +287,16 @@ class MemoryJournal:
         found = self._streams.get(stream)
         record = found.newest.get(key) if found is not None else None
         return record if record is not None and record.time_us >= since_us else None
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        records = [await self.find_key(stream, key, since_us=since_us) for stream, key, since_us in asked]
+        outcomes = (None if record is None else record.outcome for record in records)
+        return [UNDECIDED if len(outcome or b"") > OUTCOME_MAX_BYTES else outcome for outcome in outcomes]
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        page = await self.read_stream(stream, after=first - 1, limit=last + 1 - first)
+        events = [event for event in page if event.sequence <= last]
+        return Skimmed([event.time_us for event in events], b"".join(event.metadata for event in events))
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
         self._check_open()

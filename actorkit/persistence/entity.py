@@ -37,6 +37,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.gate import Answer
+from actorkit.persistence.keys import Keys, Recalled
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.origins import DELETED
 from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
@@ -73,6 +74,7 @@ class Entity:
     state: Any = None
     sequence: int = 0
     time_us: int = 0
+    keys: Keys | None = None
     repetitions: Repetitions | None = None
     has_keys: bool = True
     """False if the journal had no idempotency key of it when it was opened."""
@@ -126,8 +128,9 @@ class Entity:
                 return
             if not waiting:
                 self.waiting = None
-                if self.repetitions is not None:
-                    self.repetitions.looked_up.clear()
+                self.repetitions = None
+                if self.keys is not None:
+                    self.keys.forget_look_up()
                 return
             if not self.handle(waiting.popleft()):
                 return
@@ -148,21 +151,17 @@ class Entity:
         if call.driver is not None and not self._accepts_driver(call, *call.driver):
             call.fail(Unavailable(self.stream, "the calling workflow run has moved to another node"))
             return True
-        if call.key is not None or call.attempt > 1:
-            self.repetitions = self.repetitions or Repetitions(services, self.stream, has_keys=self.has_keys)
-            recalled = self.repetitions.recall(call, max(services.clock.wall_us(), self.time_us))
+        if (call.key is not None or call.attempt > 1) and (recalled := self._recall(call)) != "new":
             if recalled is None:
-                self.waiting = deque() if self.waiting is None else self.waiting
-                self.waiting.appendleft(call)
-                # Not before all is stored: what lands during the read would be neither in it nor at the gate any more.
-                self.looks_up = True
-                self.release()
+                self._wait_for_look_up(call)
                 return False
-            if isinstance(recalled, bytes):
+            if isinstance(recalled, Overloaded):
+                call.fail(recalled)
+            else:
                 services.counters.deduplicated += 1
                 call.progress = "running"
                 self.answer_from_memory(call, *first_answer(call, recalled))
-                return True
+            return True
         if not services.writer.has_room:
             call.fail(services.writer.full())
             return True
@@ -178,15 +177,32 @@ class Entity:
         self.services.drivers[shard] = epoch
         return True
 
+    def _recall(self, call: Call[Any]) -> Recalled | None:
+        """Says from memory whether a call has come before. ``None`` means that the store must be asked."""
+        if call.key is not None:
+            return (self.keys or self._new_keys()).recall(call, call.key)
+        return None if self.repetitions is None else self.repetitions.recall(call)
+
+    def _new_keys(self) -> Keys:
+        self.keys = Keys(self.services, self, has_keys=self.has_keys)
+        return self.keys
+
+    def _wait_for_look_up(self, call: Call[Any]) -> None:
+        self.waiting = deque() if self.waiting is None else self.waiting
+        self.waiting.appendleft(call)
+        if call.key is not None and self.keys is not None:
+            self.services.key_reads.ask(self.keys)
+        else:
+            # Not before all is stored: what lands during the read would be neither in it nor at the gate any more.
+            self.looks_up = True
+            self.release()
+
     async def _look_up(self) -> None:
         # It may have ended before this task has begun.
-        if self.repetitions is not None and self.waiting is not None:
-            now_us = max(self.services.clock.wall_us(), self.time_us)
-            repetitions, call = self.repetitions, self.waiting[0]
-            await repetitions.look_up(self.waiting, self.sequence, now_us)
+        if not self.ended and self.waiting is not None:
+            self.repetitions = self.repetitions or Repetitions(self.services, self.stream)
+            await self.repetitions.look_up(self.waiting, self.sequence)
             self.go_on()
-            # The call may have ended without using the answer.
-            repetitions.looked_up.pop(call, None)
 
     def _receive(self, delivery: Call[Any]) -> bool:
         """Handles messages that came together, up to the first that cannot be handled: those behind it wait for it."""
@@ -341,6 +357,11 @@ class Entity:
             self.services.counters.handler_failures += 1
             _log.error("entity.handler_failed", handler=decision.call.handler.name, exc_info=ending.__cause__)
             without_frames(ending.__cause__)
+            if decision.is_too_large and decision.settles is None:
+                # The error shows no state, so it need not wait for a lease that the handler may have outlasted.
+                caller.fail(ending)
+                self.end(doubt=False)
+                return
         elif not decision.events:
             caller.fail(ending)
             return
@@ -396,9 +417,9 @@ class Entity:
 
     def _submit(self, answer: Answer, append: Append) -> None:
         self._hold(answer)
-        if append.key is not None and self.repetitions is not None and answer.call.driver is None:
+        if append.key is not None and not self.ended:
             assert append.outcome is not None
-            self.repetitions.remember(append.key, append.outcome, append.time_us, pending=len(self.answers or ()))
+            (self.keys or self._new_keys()).remember(answer.call, append.key, append.outcome)
         self.under_way += 1
         try:
             # Binds the answer as `partial` would, at half the cost.
@@ -417,6 +438,8 @@ class Entity:
         if type(result) is Appended:
             answer.durable = True
             services.counters.command_seconds.observe(services.writer.landed_s - answer.call.begun_s)
+            if append.key is not None and self.keys is not None:
+                self.keys.pending.pop(append.key, None)
             if append.sends or append.reminders or append.run is not None:
                 services.decided(append, result)
             if append.forms:
@@ -540,6 +563,9 @@ class Entity:
         self.ended = True
         self.actor = None
         self._resize(0)
+        if self.keys is not None:
+            self.keys.close()
+            self.keys = None
         if self.repetitions is not None:
             self.repetitions.close()
             self.repetitions = None

@@ -6,6 +6,7 @@ All are MessagePack arrays, kept small because every event carries them.
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ __all__ = [
     "CommandOutcome",
     "Metadata",
     "StoredCall",
+    "command_ids_of",
     "decode_metadata",
     "decode_outcome",
     "decode_stored_call",
@@ -80,6 +82,13 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin: Origin | None = None
 
 
+class _CommandId(msgspec.Struct, array_like=True, gc=False):
+    """The first field of ``Metadata``. Decoding skips the others."""
+
+    command_id: str
+
+
+_decode_command_ids = msgspec.msgpack.Decoder(list[_CommandId]).decode
 _encoder = msgspec.msgpack.Encoder()
 _KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(CommandOutcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
 """An outcome without a digest around its reply: most are of that form. (MessagePack itself never uses 0xc1.)"""
@@ -103,6 +112,15 @@ def stamp_of(metadata: bytes) -> int:
         return decode_metadata(metadata).stamp
     except (msgspec.MsgspecError, ValueError):
         return 0
+
+
+def command_ids_of(metadata: bytes, count: int) -> list[str] | None:
+    """Returns the command ids in the concatenated metadata of ``count`` records, or ``None`` if it is anything else."""
+    array_header = b"\xdd" + count.to_bytes(4)
+    try:
+        return list(map(attrgetter("command_id"), _decode_command_ids(array_header + metadata)))
+    except (msgspec.MsgspecError, ValueError):
+        return None
 
 
 def encode_outcome(digest: bytes, reply: bytes) -> bytes:

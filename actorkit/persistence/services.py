@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -15,6 +15,7 @@ from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.features import JournalFeatures
+from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_forms import KnownForms
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
@@ -98,6 +99,10 @@ class EntityServices:
     features: JournalFeatures
     live_run: Callable[[str], object] = lambda _: None
     """The run of a workflow with this stream, if it is being executed here."""
+    run_version: Callable[[str, int, int], int] = lambda _, own, asked: min(own, asked)
+    """(workflow, its version here, the caller's version): the version that a new run gets."""
+    members: Callable[[], Sequence[Any]] = tuple
+    """The members of the cluster as this node sees them. Declared schedules read their labels."""
     drivers: dict[int, int] = field(default_factory=dict[int, int])
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
     forms: KnownForms = field(default_factory=KnownForms)
@@ -107,4 +112,8 @@ class EntityServices:
     answers_bytes: int = 0
     """The size of the answers that wait at the output gates of all entities and rest on memory."""
     keys_bytes: int = 0
-    """The memory that all entities take for idempotency keys and their outcomes, about."""
+    """The memory that all entities take for the fingerprints of idempotency keys."""
+    key_reads: KeyReads = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.key_reads = KeyReads(self.store, self.begin_task)

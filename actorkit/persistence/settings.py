@@ -60,20 +60,18 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     2 hours.
     """
 
-    keys_max: int = 100_000
-    """The maximum number of idempotency keys that one entity remembers. At the limit, calls with new keys get
-    `Overloaded`. No key is forgotten early.
+    keys_max: int = 0
+    """The maximum number of idempotency keys that one entity takes within the window, or 0 for no limit. At the limit,
+    calls with new keys get `Overloaded`. With a limit, each activation counts the entity's keys.
     """
 
-    keys_in_memory: int = 4_096
-    """The number of an entity's newest keys that are cached, at about 300 bytes each plus the reply. An entity with
-    more keys needs one journal read for each new key.
+    keys_in_memory: int = 1_024
+    """The number of its first idempotency keys that an entity recognizes as new without a journal read, at 4 bytes
+    each. Other keys are looked up in the journal, many in one read.
     """
 
     keys_in_memory_max_bytes: int = 4 << 20
-    """The maximum size of the replies that one entity caches for its keys. Older ones are read from the journal."""
+    """The size of large stored replies after which an entity stops reading ahead for repeated calls that wait."""
 
     keys_of_all_max_bytes: int = 128 << 20
-    """The maximum size of the cached keys and replies of all entities. Beyond it, an entity that gets a new key caches
-    only the keys that are not committed yet.
-    """
+    """The maximum memory that all entities use for `keys_in_memory`. Beyond it, keys are looked up in the journal."""

@@ -131,9 +131,9 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
 )
 @option(
     "--keys-max",
-    type=click.IntRange(1),
-    default=100_000,
-    help="The maximum number of idempotency keys that a pool remembers.",
+    type=click.IntRange(0),
+    default=0,
+    help="The maximum number of idempotency keys that a pool takes in a day. 0 sets no limit.",
 )
 @option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
 @option("--secret-file", hidden=True, help="Deprecated and ignored.")

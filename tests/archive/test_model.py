@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from actorkit.journal.bulk import UNDECIDED
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import ArchiveSettings
 from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
@@ -62,6 +63,9 @@ async def compare(rng, store, model, now_us):
             assert await replay(store, stream, after, limit) == await replay(model, stream, after, limit)
         since_us = rng.choice([0, rng.randint(0, now_us)])
         await same("find_key", stream, rng.choice(KEYS), since_us=since_us)
+        asked = [(stream, key, since_us) for key in KEYS if key]
+        for question, outcome, stored in zip(asked, *[await s.find_keys(asked) for s in (store, model)], strict=True):
+            assert outcome in (stored, UNDECIDED), question
         await same("recent_keys", stream, since_us=since_us, limit=rng.randint(0, 9))
         await same("count_keys", stream, since_us=since_us)
         await same(

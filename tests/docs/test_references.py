@@ -43,7 +43,7 @@ def test_every_setting_is_listed_with_its_default_and_meaning():
             row = rf"^\| `{name}` \| {re.escape(settings.shown(name, value))} \| [^ |]"
             assert re.search(row, sections[cls], re.MULTILINE), (cls, name)
     assert "| `answers_max_bytes` | 64 MiB |" in sections["PersistenceSettings"]
-    assert "| `keys_max` | 100,000 |" in sections["PersistenceSettings"]
+    assert "| `calls_max` | 50,000 |" in sections["PersistenceSettings"]
     named = {each for text in CURRENT.values() for each in re.findall(r"`(\w+Settings)\.(\w+)`", text)}
     assert named
     assert [(cls, name) for cls, name in named if f"| `{name}` |" not in sections[cls]] == []

@@ -336,6 +336,7 @@ async def compare_contents(model: Model, store: Store) -> None:
             found = await store.find_key(stream, key, since_us=0)
             newest = [record for record in keyed if record[2] == key][-1:]
             assert ([(found.sequence, found.payload, found.key)] if found is not None else []) == newest
+            assert await store.find_keys([(stream, key, 0)]) == [found and found.outcome]
 
 
 async def compare_runs(model: Model, store: Store) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from actorkit import PersistentActor, command, query
 from actorkit.errors import CallError, HandlerFailed, JournalCorrupt, Overloaded
+from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from tests.persistence.actors import Account, AccountState, Noted, Put
@@ -223,58 +224,48 @@ class Parrot(PersistentActor[AccountState, Put], name="memory.parrot"):
         return self.state.balance
 
 
-async def test_what_entities_remember_of_keys_counts_as_memory_that_they_take(nodes: Nodes) -> None:
-    """Each of them within its own bounds, they would together take as much as there is."""
-    system = await nodes.start(entities_max_bytes=2_000_000, passivate_after_s=10.0)
+async def test_the_fingerprints_of_keys_are_bounded_for_each_entity_and_for_all(nodes: Nodes) -> None:
+    system = await nodes.start(keys_in_memory=20, keys_of_all_max_bytes=400, passivate_after_s=10.0)
     services = system.region._services
+    for key in range(30):
+        await system.get(Account, "busy").put.options(idempotency_key=f"{key}")(1)
+        assert services.keys_bytes == (4 * (key + 1) if key < 20 else 0)
     for number in range(20):
-        account = system.get(Account, f"a{number}")
-        await account.put(1)
-        for key in range(10):
-            await account.note.options(idempotency_key=f"{key}")("x" * 1000)
-            assert 0 <= services.states_bytes <= 500_000
-    assert 1 <= system.region.entities < 20
-    for key in range(10):
-        assert len(await system.get(Account, "a0").note.options(idempotency_key=f"{key}")("x" * 1000)) == key + 1
+        for key in [*range(10), *range(10)]:
+            assert await system.get(Account, f"a{number}").put.options(idempotency_key=f"{key}")(1) == key + 1
+            assert 0 < services.keys_bytes <= 400
     await asyncio.sleep(15)
     assert system.region.entities == services.states_bytes == services.keys_bytes == 0
 
 
-@pytest.mark.parametrize("entities", [1, 30])
-async def test_outcomes_that_are_remembered_are_bounded_by_their_size_together_and_where_the_entities_are_busy(
-    nodes: Nodes, entities: int
-) -> None:
-    system = await nodes.start(keys_in_memory_max_bytes=1_000_000, keys_of_all_max_bytes=2_000_000)
-    services, text = system.region._services, "x" * 20_000
-    parrots = [system.get(Parrot, f"a{number}") for number in range(entities)]
-    for key in range(600 // entities):
-        await asyncio.gather(*(parrot.repeat.options(idempotency_key=f"{key}")(text) for parrot in parrots))
-        # What is not stored yet stays in any case.
-        assert services.keys_bytes <= (1_020_000 if entities == 1 else 2_000_000 + entities * 21_000)
-    assert system.region.entities == entities
-    assert await parrots[0].repeat.options(idempotency_key="0")(text) == text
-    assert await parrots[0].repeated() == 600 // entities
+async def test_an_idle_entity_keeps_no_replies_in_memory(nodes: Nodes) -> None:
+    system = await nodes.start()
+    parrot, text = system.get(Parrot, "a"), "x" * 20_000
+    for _ in range(2):
+        replies = await asyncio.gather(*(parrot.repeat.options(idempotency_key=f"{key}")(text) for key in range(50)))
+        assert replies == [text] * 50
+    [entity] = system.region.memory.here.values()
+    assert entity.keys.pending == entity.keys.known == {}
+    assert await parrot.repeated() == 50
 
 
-async def test_a_first_key_after_a_start_does_not_read_more_outcomes_than_find_room(nodes: Nodes) -> None:
-    journal = nodes.journal()
-    system = await nodes.start(journal)
-    account = system.get(Account, "a")
-    for key in range(300):
-        await account.put.options(idempotency_key=f"{key}")(1, "x" * 2_000 if key % 2 else "")
-    await system.stop()
+async def test_repeated_calls_read_no_more_large_replies_ahead_than_find_room(nodes: Nodes) -> None:
+    journal = MemoryJournal()
     system = await nodes.start(journal, keys_in_memory_max_bytes=100_000)
-    read: list[int] = []
-    recent_keys = journal.inner.recent_keys
+    parrot, text = system.get(Parrot, "a"), "x" * 20_000
+    await asyncio.gather(*(parrot.repeat.options(idempotency_key=f"{key}")(text) for key in range(100)))
+    [entity] = system.region.memory.here.values()
+    held, find_key = [], journal.find_key
 
-    async def counted(stream: str, **how: Any) -> Any:
-        records = await recent_keys(stream, **how)
-        read.append(sum(len(record.payload) for record in records))
-        return records
+    async def watched(*arguments: Any, **how: Any) -> Any:
+        held.append(sum(map(len, entity.keys.known.values())))
+        return await find_key(*arguments, **how)
 
-    journal.inner.recent_keys = counted
-    assert await system.get(Account, "a").put.options(idempotency_key="0")(1, "") == 1
-    assert sum(read) < 100_000
+    journal.find_key = watched
+    replies = await asyncio.gather(*(parrot.repeat.options(idempotency_key=f"{key}")(text) for key in range(100)))
+    assert replies == [text] * 100
+    assert held
+    assert max(held) <= 100_000
 
 
 async def test_what_queries_have_read_is_bounded_by_its_size_while_it_waits_for_commits(nodes: Nodes) -> None:

@@ -1,4 +1,4 @@
-"""The pure parts of an entity: the gate, what it remembers, and signatures."""
+"""The pure parts of an entity: the gate and signatures."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.gate import Answer, settle
-from actorkit.persistence.repetitions import KeyMemory, Remembered
 from actorkit.persistence.signatures import Signature
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps
@@ -129,82 +128,6 @@ def test_an_answer_that_repeats_an_outcome_which_the_journal_refuses_runs_again(
     true, again = settle(line.answers, line.sequence)
     assert [answer.call for answer in true] == [first, other]
     assert again == [repeated]
-
-
-# ----------------------------------------------------------------------------------------------------------------- keys
-
-
-def key_memory(*, keys_max: int = 100, bytes_max: int = 1 << 20, window_us: int = 100) -> KeyMemory:
-    return KeyMemory([], 0, keys_max=keys_max, bytes_max=bytes_max, window_us=window_us)
-
-
-@given(
-    keys_max=st.integers(1, 5),
-    bytes_max=st.integers(1, 20),
-    window_us=st.integers(1, 30),
-    steps=st.lists(st.tuples(st.integers(0, 9), st.integers(0, 10)), max_size=60),
-)
-def test_a_key_within_the_window_is_found_or_known_to_be_elsewhere(
-    keys_max: int, bytes_max: int, window_us: int, steps: list[tuple[int, int]]
-) -> None:
-    """Compared with a memory that keeps everything: never a wrong answer, and never a wrong "new"."""
-    keys = key_memory(keys_max=keys_max, bytes_max=bytes_max, window_us=window_us)
-    everything: dict[str, tuple[bytes, int]] = {}
-    now_us = 0
-    for number, (name, later_us) in enumerate(steps):
-        now_us += later_us
-        key = f"k{name}"
-        known = keys.find(key, now_us)
-        stored = everything.get(key)
-        alive = stored is not None and stored[1] >= now_us - window_us
-        if known is not None:
-            assert alive
-            assert known == stored
-        else:
-            assert not (alive and keys.complete)
-        alive_keys = sum(time_us >= now_us - window_us for _, time_us in everything.values())
-        assert keys.count >= alive_keys
-        if not alive:
-            outcome = b"%d" % number
-            keys.remember(key, outcome, now_us, pending=0)
-            everything[key] = (outcome, now_us)
-
-
-@given(st.integers(1, 5), st.integers(1, 100), st.integers(0, 20), st.integers(0, 20))
-def test_keys_that_may_not_be_stored_yet_are_never_dropped(
-    keys_max: int, bytes_max: int, stored: int, pending: int
-) -> None:
-    keys = key_memory(keys_max=keys_max, bytes_max=bytes_max)
-    for number in range(stored):
-        keys.remember(f"s{number}", b"12345", 0, pending=0)
-    for number in range(pending):
-        keys.remember(f"p{number}", b"12345", 0, pending=number + 1)
-    assert all(keys.find(f"p{number}", 0) is not None for number in range(pending))
-    keys.remember("last", b"", 0, pending=0)
-    held = sum(keys.find(f"{kind}{n}", 0) is not None for kind in "sp" for n in range(20))
-    assert held <= min(keys_max, bytes_max // 5)
-    keys.remember("crowded", b"12345", 0, pending=1, crowded=True)
-    assert keys.find("crowded", 0) is not None
-    assert keys.find("last", 0) is None
-    assert not keys.complete
-
-
-@given(st.lists(st.integers(0, 40), max_size=60), st.integers(0, 100), st.integers(1, 50))
-def test_the_memory_of_keys_is_bounded_by_the_size_of_what_it_holds(
-    sizes: list[int], bytes_max: int, keys_max: int
-) -> None:
-    """Also of what it begins with; and it keeps as many of the newest as fit."""
-    first, then = sizes[: len(sizes) // 2], sizes[len(sizes) // 2 :]
-    begin = [(f"k{number}", Remembered(bytes(size), 0)) for number, size in enumerate(first)]
-    keys = KeyMemory(begin, len(begin), keys_max=keys_max, bytes_max=bytes_max, window_us=100)
-    for number, size in enumerate(then, len(first)):
-        keys.remember(f"k{number}", bytes(size), 0, pending=0)
-    held = [number for number in range(len(sizes)) if keys.find(f"k{number}", 0) is not None]
-    assert held == list(range(len(sizes) - len(held), len(sizes))), "the newest"
-    assert sum(sizes[number] for number in held) <= bytes_max
-    assert len(held) <= keys_max
-    assert keys.complete == (len(held) == len(sizes))
-    assert keys.count == len(sizes)
 
 
 # ----------------------------------------------------------------------------------------------------------- signatures

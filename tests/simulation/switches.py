@@ -16,7 +16,8 @@ import msgspec
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.gate import Answer
-from actorkit.persistence.repetitions import KeyMemory, Repetitions
+from actorkit.persistence.keys import Keys
+from actorkit.persistence.repetitions import Repetitions
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
@@ -102,13 +103,7 @@ def _answers_leave_at_once() -> list[Any]:
 
 
 def _nothing_was_done_before() -> list[Any]:
-    async def nothing(self: Repetitions, call: Any, now_us: int) -> None:
-        return None
-
-    return [
-        patch.object(KeyMemory, "find", lambda self, key, now_us: None),
-        patch.object(Repetitions, "_find", nothing),
-    ]
+    return [patch.object(Keys, "recall", lambda self, call, key: "new")]
 
 
 def _messages_are_always_owed() -> list[Any]:
@@ -118,10 +113,10 @@ def _messages_are_always_owed() -> list[Any]:
         settle(self, append, settles)
         return True
 
-    async def owed(self: Repetitions, delivery: Any) -> bool:
-        return True
+    async def owed(self: Repetitions, waiting: Any) -> None:
+        self._deliveries = {waiting[0]}
 
-    return [patch.object(MemoryJournal, "_settle", settled), patch.object(Repetitions, "_is_owed", owed)]
+    return [patch.object(MemoryJournal, "_settle", settled), patch.object(Repetitions, "_find_deliveries", owed)]
 
 
 def _every_lease_is_valid() -> list[Any]:

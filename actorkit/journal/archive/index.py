@@ -96,6 +96,10 @@ class ArchiveIndex(Protocol):
         """
         ...
 
+    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
+        """The ``keys`` of the blocks with a keyed record, for pairs of stream and ``since_us``, each with its index."""
+        ...
+
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         """The positions of the stream's keyed records in the database, from ``since_us`` on."""
         ...

@@ -16,6 +16,7 @@ from typing import Final
 from actorkit.journal.archive.index import ArchiveIndex, Block
 from actorkit.journal.archive.loading import Loader, archive_is_skipped
 from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.bulk import UNDECIDED, AskedKey
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, Store, StreamStart
 from actorkit.journal.removal import gaps_in
@@ -165,6 +166,19 @@ class ArchiveReader:
             for record in reversed(await self._records(stream, block)):
                 if record.key == key and record.time_us >= since_us and record.position > after:
                     return record
+        return found
+
+    async def keys(self, found: list[bytes | None], asked: Sequence[AskedKey]) -> list[bytes | None]:
+        """Makes the keys ``UNDECIDED`` whose fingerprints are in the index. Reads no segment."""
+        by_stream: dict[tuple[str, int], dict[int, list[int]]] = {}
+        for n, (stream, key, since_us) in enumerate(asked):
+            wanted = by_stream.setdefault((stream, since_us), {})
+            wanted.setdefault(memoryview(fingerprint(key)).cast("I")[0], []).append(n)
+        groups = list(by_stream.values())
+        for group, fingerprints in await self.index.fingerprints(list(by_stream)):
+            for match in set(groups[group]).intersection(memoryview(fingerprints).cast("I")):
+                for n in groups[group][match]:
+                    found[n] = UNDECIDED
         return found
 
     async def recent_keys(self, found: Sequence[Recorded], stream: str, since_us: int, limit: int) -> list[Recorded]:

@@ -12,11 +12,12 @@ from actorkit.journal.postgres import events
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.protocols import Recorded
 
-__all__ = ["COUNT_KEYS", "FIND_KEY", "RECENT_KEYS", "PostgresArchiveIndex"]
+__all__ = ["COUNT_KEYS", "FIND_KEY", "FIND_KEYS", "RECENT_KEYS", "PostgresArchiveIndex"]
 
 _MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 _NULLS: Final = ", ".join(["NULL"] * 11)
 FIND_KEY: Final = f"({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"
+FIND_KEYS: Final = f"({events.FIND_KEYS}) UNION ALL SELECT NULL, NULL {_MARK}"
 RECENT_KEYS: Final = f"({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"
 COUNT_KEYS: Final = f"({events.COUNT_KEYS}) UNION ALL SELECT NULL {_MARK}"
 """The look-ups of keys, each with the mark that ``without_mark`` splits off."""
@@ -26,6 +27,11 @@ _BLOCKS: Final = f"""
     SELECT (SELECT location FROM archive), (SELECT name FROM segment WHERE shard = archived.shard AND last = segment),
         segment, start, size_bytes, checksum
     FROM archived WHERE stream = {_STREAM}"""  # noqa: S608
+_FINGERPRINTS: Final = """
+    SELECT n - 1, keys FROM unnest($1::bytea[], $2::bigint[]) WITH ORDINALITY AS asked(name, since_us, n)
+    CROSS JOIN LATERAL (
+        SELECT keys FROM archived
+        WHERE stream = (SELECT id FROM stream WHERE name = asked.name) AND keyed_us >= since_us OFFSET 0) AS found"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = $1::integer), 0)"
 _START: Final = f"($1::integer::bigint << {POSITION_BITS})"
 _ADD: Final = f"""
@@ -99,6 +105,10 @@ class PostgresArchiveIndex:
         statement = f"{_BLOCKS} AND keyed_us >= $2 AND segment > $3 AND position($4 IN keys) > 0 ORDER BY segment DESC"
         name = stream.encode(errors="surrogatepass")
         return list(starmap(Block, await self._read(statement, name, since_us, after, fingerprint)))
+
+    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
+        names = [stream.encode(errors="surrogatepass") for stream, _ in asked]
+        return [(n, keys) for n, keys in await self._read(_FINGERPRINTS, names, [since_us for _, since_us in asked])]
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= $2"  # noqa: S608

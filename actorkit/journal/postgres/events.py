@@ -12,12 +12,14 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
+from actorkit.journal.bulk import OUTCOME_MAX_BYTES
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
 
 __all__ = [
     "COUNT_KEYS",
     "FIND_KEY",
+    "FIND_KEYS",
     "FUNCTIONS",
     "READ_EVENTS",
     "READ_LOG",
@@ -25,6 +27,7 @@ __all__ = [
     "READ_STARTS",
     "READ_STREAM",
     "RECENT_KEYS",
+    "SKIM_EVENTS",
     "STREAMS",
     "events_of",
     "recorded",
@@ -44,7 +47,28 @@ READ_LOGS: Final = f"""
         {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
     ORDER BY found.log"""  # noqa: S608 - our own constants
 """Reads ranges of the logs. Without the ``LIMIT`` the planner would expect most of the table."""
-FIND_KEY: Final = f"SELECT * FROM ({_RECORD} WHERE {_KEYED} AND key = $3 OFFSET 0) AS found ORDER BY log DESC LIMIT 1"  # noqa: S608
+_NEWEST_OF_KEY = """
+    SELECT * FROM (
+        SELECT record.* FROM record CROSS JOIN LATERAL generate_series(log, log)
+        WHERE stream = (SELECT id FROM stream WHERE name = {name}) AND key BETWEEN {key} AND {key}
+        ORDER BY key OFFSET 0) AS keyed
+    WHERE time_us >= {since_us} ORDER BY log DESC LIMIT 1"""
+"""Finds a key through the index ``record_key``, whatever the statistics say.
+
+While they show few keys, the index by time looks just as cheap, but it reads all keys of the stream. So the query asks
+for the order that only ``record_key`` has. The series of one row counts as a thousand, which makes sorting look costly.
+"""
+FIND_KEY: Final = f"""
+    SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
+    FROM ({_NEWEST_OF_KEY.format(name="$1::bytea", since_us="$2", key="$3")}) AS found"""  # noqa: S608
+FIND_KEYS: Final = f"""
+    SELECT n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END
+    FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS asked(name, key, since_us, n)
+    CROSS JOIN LATERAL ({_NEWEST_OF_KEY.format(name="asked.name", since_us="since_us", key="asked.key")}) AS found
+    """  # noqa: S608 - our own constants
+"""The outcomes of the keys that are stored. A large one is empty."""
+SKIM_EVENTS: Final = f"""
+    SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
 RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
 COUNT_KEYS: Final = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
 STREAMS: Final = "SELECT name FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"

@@ -15,6 +15,7 @@ from typing import Any, Final
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.archive.index import without_mark
 from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
@@ -268,6 +269,19 @@ class PostgresJournal:
         rows, archived = without_mark(await self._rest.read(archive.FIND_KEY, _bytes(stream), since_us, _bytes(key)))
         found = events.recorded(rows[0]) if rows else None
         return await self.archive.key(found, stream, key, since_us) if archived else found
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        streams, keys = [_bytes(stream) for stream, _, _ in asked], [_bytes(key) for _, key, _ in asked]
+        times = [since_us for _, _, since_us in asked]
+        rows, archived = without_mark(await self._rest.read(archive.FIND_KEYS, streams, keys, times))
+        found: list[bytes | None] = [None] * len(asked)
+        for n, outcome in rows:
+            found[n - 1] = outcome
+        return await self.archive.keys(found, asked) if archived else found
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        ((times_us, metadata),) = await self._rest.read(events.SKIM_EVENTS, _bytes(stream), first, last)
+        return Skimmed(times_us or [], metadata or b"")
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
         rows, archived = without_mark(

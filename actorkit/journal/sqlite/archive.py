@@ -12,13 +12,15 @@ from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSiz
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.sqlite import events
+from actorkit.journal.sqlite.statements import look_up
 from actorkit.journal.sqlite.writer import SqliteWriter
 
-__all__ = ["COUNT_KEYS", "FIND_KEY", "RECENT_KEYS", "SqliteArchiveIndex"]
+__all__ = ["COUNT_KEYS", "FIND_KEY", "FIND_KEYS", "RECENT_KEYS", "SqliteArchiveIndex"]
 
 _MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 _NULLS: Final = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
 FIND_KEY: Final = f"SELECT * FROM ({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
+FIND_KEYS: Final = f"{events.FIND_KEYS} UNION ALL SELECT NULL {_MARK}"
 RECENT_KEYS: Final = f"SELECT * FROM ({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
 COUNT_KEYS: Final = f"{events.COUNT_KEYS} UNION ALL SELECT NULL {_MARK}"
 """The look-ups of keys, each with the mark that ``without_mark`` splits off."""
@@ -28,6 +30,10 @@ _BLOCKS: Final = f"""
     SELECT (SELECT location FROM archive), name, last, start, archived.size_bytes, checksum
     FROM archived CROSS JOIN segment ON segment.shard = archived.shard AND segment.last = archived.segment
     WHERE stream = {_STREAM}"""  # noqa: S608
+_FINGERPRINTS: Final = """
+    WITH wanted(n, name, since_us) AS (VALUES {wanted})
+    SELECT n, keys FROM wanted CROSS JOIN archived
+        ON stream = (SELECT id FROM stream WHERE name = wanted.name) AND keyed_us >= since_us"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = ?1), 0)"
 _START: Final = f"(?1 << {POSITION_BITS})"
 _MAY_ADD: Final = f"""
@@ -91,6 +97,12 @@ class SqliteArchiveIndex:
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
         statement = f"{_BLOCKS} AND keyed_us >= ?2 AND segment > ?3 AND instr(keys, ?4) ORDER BY segment DESC"
         return list(starmap(Block, await self._read(statement, (stream, since_us, after, fingerprint))))
+
+    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
+        found: list[tuple[int, bytes]] = []
+        for first, statement, parameters in look_up(_FINGERPRINTS, asked):
+            found += [(first + n, keys) for n, keys in await self._read(statement, tuple(parameters))]
+        return found
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= ?2"  # noqa: S608

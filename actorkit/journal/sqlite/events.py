@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import JournalCorrupt
+from actorkit.journal.bulk import OUTCOME_MAX_BYTES, Skimmed
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
 from actorkit.journal.sqlite.statements import KEYS_AT_ONCE
@@ -22,6 +23,7 @@ from actorkit.journal.sqlite.statements import KEYS_AT_ONCE
 __all__ = [
     "COUNT_KEYS",
     "FIND_KEY",
+    "FIND_KEYS",
     "READ_EVENTS",
     "READ_LARGE",
     "READ_LOG",
@@ -29,9 +31,12 @@ __all__ = [
     "READ_STARTS",
     "READ_STREAM",
     "RECENT_KEYS",
+    "SKIM_EVENTS",
     "STREAMS",
+    "outcomes_of",
     "page_of",
     "records_of",
+    "skimmed",
     "starts_of",
 ]
 
@@ -107,6 +112,20 @@ _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key 
 
 FIND_KEY = f"{_RECORD} WHERE {_KEYED} AND record.key = ? ORDER BY record.row DESC LIMIT 1"
 
+FIND_KEYS = f"""
+    WITH wanted(n, name, key, since_us) AS (VALUES {{wanted}})
+    SELECT json_group_array(
+        json_array(n, CASE WHEN length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE hex(outcome) END))
+    FROM wanted CROSS JOIN record ON row = (
+        SELECT row FROM record INDEXED BY record_key
+        WHERE stream = (SELECT id FROM stream WHERE name = wanted.name) AND key = wanted.key
+            AND time_us >= wanted.since_us ORDER BY row DESC LIMIT 1)
+    WHERE outcome IS NOT NULL"""  # noqa: S608 - our own constant
+"""The outcomes of the keys that are stored. A large one is empty."""
+
+SKIM_EVENTS = """SELECT json_group_array(time_us), CAST(group_concat(metadata, '') AS BLOB) FROM record
+    WHERE stream = (SELECT id FROM stream WHERE name = ?) AND sequence BETWEEN ? AND ?"""
+
 RECENT_KEYS = f"{_RECORD} WHERE {_KEYED} ORDER BY record.time_us DESC, record.row DESC LIMIT ?"
 
 COUNT_KEYS = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
@@ -118,6 +137,17 @@ _integers = msgspec.json.Decoder(list[int]).decode
 _texts = msgspec.json.Decoder(list[str]).decode
 _starts = msgspec.json.Decoder(list[tuple[int, int, int, int]]).decode
 _events = msgspec.json.Decoder(list[tuple[int, int, int, str, int]]).decode
+_outcomes = msgspec.json.Decoder(list[tuple[int, str]]).decode
+
+
+def outcomes_of(row: Sequence[Any]) -> list[tuple[int, bytes]]:
+    """The outcomes that ``FIND_KEYS`` gives, each with the number of its key."""
+    return [(n, bytes.fromhex(outcome)) for n, outcome in _outcomes(row[0])]
+
+
+def skimmed(rows: Sequence[Sequence[Any]]) -> Skimmed:
+    """The result of ``SKIM_EVENTS``."""
+    return Skimmed(_integers(rows[0][0]), rows[0][1] or b"") if rows else Skimmed([], b"")
 
 
 def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:

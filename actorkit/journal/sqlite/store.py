@@ -23,6 +23,7 @@ import aiosqlite
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.index import without_mark
 from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.bulk import UNDECIDED, AskedKey, Skimmed
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
 from actorkit.journal.positions import POSITION_BITS, log_ranges
@@ -297,6 +298,21 @@ class SqliteJournal:
         rows, archived = without_mark(await self._read(archive.FIND_KEY, (stream, since_us, key)))
         found = Recorded(*rows[0]) if rows else None
         return await self.archive.key(found, stream, key, since_us) if archived else found
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        found: list[bytes | None] = [None] * len(asked)
+        archived = False
+        for first, statement, parameters in look_up(archive.FIND_KEYS, asked):
+            rows, archived = without_mark(await self._read(statement, tuple(parameters)))
+            if not rows:
+                # One of the names is not valid Unicode, so the statement has not run.
+                return [UNDECIDED] * len(asked)
+            for n, outcome in events.outcomes_of(rows[0]):
+                found[first + n] = outcome
+        return await self.archive.keys(found, asked) if archived else found
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        return events.skimmed(await self._read(events.SKIM_EVENTS, (stream, first, last)))
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
         rows, archived = without_mark(await self._read(archive.RECENT_KEYS, (stream, since_us, limit)))

@@ -16,6 +16,7 @@ import msgspec
 import pytest
 
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
+from actorkit.journal.bulk import OUTCOME_MAX_BYTES, UNDECIDED, bulk_store
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -376,6 +377,41 @@ class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
     async def test_keys_of_the_same_time_come_newest_first(self, store: Store) -> None:
         await store.append([some_append(n, key=f"k{n}", time_us=5) for n in range(4)])
         assert [r.key for r in await store.recent_keys("pool/a", since_us=5, limit=3)] == ["k3", "k2", "k1"]
+
+    async def test_many_keys_are_found_as_they_are_one_by_one(self, store: Store) -> None:
+        large = bytes(OUTCOME_MAX_BYTES + 1)
+        outcomes = {"old": b"\x00old", "twice": b"first", "a\0b": b"null", "a": b"\xff", "large": large}
+        await store.append([outcome_of(0, outcome, key=key, time_us=10) for key, outcome in outcomes.items()])
+        await store.append([some_append(0, key="twice", outcome=b"second", time_us=20)])
+        expected: dict[tuple[str, str, int], bytes | None] = {
+            **{("pool/a", f"new {n}", 0): None for n in range(600)},
+            ("pool/a", "old", 10): b"\x00old",
+            ("pool/a", "old", 11): None,
+            ("pool/b", "old", 0): None,
+            ("pool/a", "twice", 0): b"second",
+            ("pool/a", "a\0b", 0): b"null",
+            ("pool/a", "a", 0): b"\xff",
+            ("pool/a", "large", 0): UNDECIDED,
+        }
+        for (stream, key, since_us), outcome in list(expected.items())[599:]:
+            found = await store.find_key(stream, key, since_us=since_us)
+            assert (found and found.outcome) == (large if outcome == UNDECIDED else outcome)
+        if (bulk := bulk_store(store)) is not None:
+            assert await bulk.find_keys(list(expected)) == list(expected.values())
+            not_text, stored = await bulk.find_keys([("pool/a", "\ud800", 0), ("pool/a", "a", 0)])
+            assert not_text in (None, UNDECIDED)
+            assert stored in (b"\xff", UNDECIDED)
+
+    async def test_events_are_skimmed_as_they_are_read(self, store: Store) -> None:
+        appends = [msgspec.structs.replace(some_append(n, time_us=n), metadata=bytes([0, n])) for n in range(5)]
+        await store.append([*appends, outcome_of(5, b"no", key="k")])
+        events = await store.read_stream("pool/a", after=1, limit=3)
+        assert [event.metadata for event in events] == [b"\0\1", b"\0\2", b"\0\3"]
+        if (bulk := bulk_store(store)) is not None:
+            times_us, metadata = await bulk.skim_events("pool/a", first=2, last=4)
+            assert sorted(times_us) == [1, 2, 3]
+            assert sorted(metadata[n : n + 2] for n in range(0, len(metadata), 2)) == [e.metadata for e in events]
+            assert await bulk.skim_events("pool/b", first=1, last=9) == ([], b"")
 
     # ----------------------------------------------------------------------------------------------------- snapshots
 

@@ -11,12 +11,13 @@ on by itself: cancelling the call that sent it, or killing the process, does not
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, NamespaceMismatch
+from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import SHARDS_DEFAULT
 from actorkit.journal.protocols import (
     Append,
@@ -507,6 +508,14 @@ class StoreConnection(ForwardingStore):
         future = loop.create_future()
         self._store.send(StoreRequest(self, method, args, options, future, loop.now_s, shifts=method in WRITES))
         return await future
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        found: list[bytes | None] = await self._forward("find_keys", list(asked))
+        return found
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        skimmed: Skimmed = await self._forward("skim_events", stream, first=first, last=last)
+        return skimmed
 
     async def open(self, shards: int | None) -> None:
         self._open = True

@@ -1,0 +1,83 @@
+"""Group reads of idempotency keys: all entities of a process look up their keys through one reader.
+
+While one read runs, the next one gathers, as appends do in group commit. So a key costs a share of a read, whether one
+entity has a thousand calls waiting or a thousand entities have one each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final, Protocol
+
+from actorkit.errors import JournalError
+from actorkit.journal.bulk import UNDECIDED, AskedKey, bulk_store
+
+__all__ = ["KeyAsker", "KeyReads"]
+
+_KEYS_AT_ONCE: Final = 512
+_READS_MAX: Final = 2
+
+
+class KeyAsker(Protocol):
+    """An entity whose calls wait for their keys to be looked up."""
+
+    def keys_wanted(self, calls_max: int) -> list[AskedKey]:
+        """Returns the keys to read for up to this many waiting calls. Called just before the read begins."""
+        ...
+
+    def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
+        """Takes the answers of ``BulkStore.find_keys``, or its error."""
+        ...
+
+
+class KeyReads:
+    """The reader of keys. An entity is in its queue at most once."""
+
+    def __init__(self, store: object, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
+        self._store = bulk_store(store)
+        self._begin_task = begin_task
+        self._queue: deque[KeyAsker] = deque()
+        self._readers = 0
+        self._is_starting = False
+
+    def ask(self, asker: KeyAsker) -> None:
+        self._queue.append(asker)
+        self._start_reader()
+
+    def _start_reader(self) -> None:
+        if self._queue and not self._is_starting and self._readers < _READS_MAX:
+            self._is_starting = True
+            self._readers += 1
+            self._begin_task(self._read_queue(), "actorkit.keys")
+
+    async def _read_queue(self) -> None:
+        self._is_starting = False
+        try:
+            while self._queue:
+                await self._read_once()
+        finally:
+            self._readers -= 1
+
+    async def _read_once(self) -> None:
+        askers: list[tuple[KeyAsker, list[AskedKey]]] = []
+        asked: list[AskedKey] = []
+        while self._queue and len(asked) < _KEYS_AT_ONCE:
+            asker = self._queue.popleft()
+            wanted = asker.keys_wanted(_KEYS_AT_ONCE - len(asked))
+            askers.append((asker, wanted))
+            asked += wanted
+        self._start_reader()
+        call_soon = asyncio.get_running_loop().call_soon
+        store = self._store
+        try:
+            found = await store.find_keys(asked) if store is not None and asked else [UNDECIDED] * len(asked)
+        except JournalError as error:
+            for asker, wanted in askers:
+                call_soon(asker.keys_found, wanted, error)
+            return
+        end = 0
+        for asker, wanted in askers:
+            start, end = end, end + len(wanted)
+            call_soon(asker.keys_found, wanted, found[start:end])

@@ -1,0 +1,204 @@
+"""Idempotency keys of one entity: which of them the journal has, and with which outcome.
+
+The journal's index is the only record of keys, so their number costs no memory, and an activation loads nothing. When a
+call with an unknown key is next, the keys of all waiting calls are looked up together, while earlier commands are still
+being committed. The read cannot see those commands, so their keys are kept in memory until they are stored.
+
+An entity that had no keys when it was activated also keeps the fingerprints of its first keys, and needs no read for a
+key whose fingerprint is new. That saves short-lived entities a round trip.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, Final, Literal, Protocol, TypeAlias
+
+from actorkit.errors import JournalError, Overloaded, Unavailable
+from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.bulk import UNDECIDED, AskedKey
+from actorkit.persistence.calls import Call
+from actorkit.persistence.services import EntityServices
+
+__all__ = ["KeyedEntity", "Keys", "Recalled"]
+
+Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
+"""The stored outcome of a call that has come before, or that it has not, or why it cannot be taken."""
+
+_FINGERPRINT_BYTES: Final = len(fingerprint(""))
+_SINGLE_READS_MAX: Final = 8
+"""The number of an entity's keys that are read one by one at the same time."""
+
+
+class KeyedEntity(Protocol):
+    """The entity whose keys these are."""
+
+    @property
+    def stream(self) -> str: ...
+
+    @property
+    def time_us(self) -> int: ...
+
+    @property
+    def waiting(self) -> Sequence[Call[Any]] | None: ...
+
+    @property
+    def go_on(self) -> Callable[[], None]: ...
+
+
+class Keys:
+    """Tells which keys one activation's entity has seen. A ``KeyAsker``."""
+
+    __slots__ = ("_count", "_entity", "_fingerprints", "_is_counted", "_services", "known", "pending")
+
+    def __init__(self, services: EntityServices, entity: KeyedEntity, *, has_keys: bool) -> None:
+        """``has_keys``: the journal may have keys of the entity."""
+        self._services = services
+        self._entity: KeyedEntity | None = entity
+        self.pending: dict[str, bytes] = {}
+        """The outcomes that are being committed, by key."""
+        self.known: dict[str, bytes | Literal["new"]] = {}
+        """The answers of the last look-up, kept up to date."""
+        self._fingerprints = None if has_keys else bytearray()
+        """The fingerprints of all the entity's keys, or ``None`` if they are not all known."""
+        self._count = None if has_keys else 0
+        """The number of keys within the window, for ``keys_max``. It may be too high, and is never too low."""
+        self._is_counted = False
+        """True if the last look-up has refreshed the count."""
+
+    def close(self) -> None:
+        """Frees the memory, and leaves the waiting calls alone from now on, because the activation has ended."""
+        self._entity = None
+        self._drop_fingerprints()
+
+    def forget_look_up(self) -> None:
+        self.known.clear()
+        self._is_counted = False
+
+    # ------------------------------------------------------------------------------------------------------ in memory
+
+    def recall(self, call: Call[Any], key: str) -> Recalled | None:
+        """Says from memory whether the call has come before. ``None`` means that its key must be looked up."""
+        if call.driver is not None and call.attempt == 1:
+            # A workflow step says itself when it may have come before.
+            return "new"
+        found = self.pending.get(key) or self.known.get(key)
+        if found is None:
+            if self._fingerprints is None or fingerprint(key) in self._fingerprints:
+                return None
+        elif found != "new":
+            return found
+        limit = self._services.settings.keys_max
+        if not limit or call.driver is not None or (self._count is not None and self._count < limit):
+            return "new"
+        if not self._is_counted:
+            return None
+        what = f"the idempotency key table of {call.pid}"
+        return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
+
+    def remember(self, call: Call[Any], key: str, outcome: bytes) -> None:
+        """Notes an outcome that is about to be committed. The entity takes it out of ``pending`` once it is stored."""
+        self.pending[key] = outcome
+        if key in self.known:
+            self.known[key] = outcome
+        if self._count is not None and call.driver is None:
+            self._count += 1
+        if self._fingerprints is not None:
+            services, settings = self._services, self._services.settings
+            is_full = len(self._fingerprints) >= settings.keys_in_memory * _FINGERPRINT_BYTES
+            if is_full or services.keys_bytes >= settings.keys_of_all_max_bytes:
+                self._drop_fingerprints()
+            else:
+                self._fingerprints += fingerprint(key)
+                services.keys_bytes += _FINGERPRINT_BYTES
+
+    def _drop_fingerprints(self) -> None:
+        self._services.keys_bytes -= len(self._fingerprints or b"")
+        self._fingerprints = None
+
+    # --------------------------------------------------------------------------------------------------- in the store
+
+    def keys_wanted(self, calls_max: int) -> list[AskedKey]:
+        entity = self._entity
+        if entity is None or entity.waiting is None:
+            return []
+        self.forget_look_up()
+        stream, since_us, known, pending = entity.stream, self._window_start_us(entity), self.known, self.pending
+        wanted: list[AskedKey] = []
+        for call in islice(entity.waiting, calls_max):
+            key = call.key
+            if key is None or key in known or call.progress != "queued":
+                continue
+            if key in pending:
+                # It may be stored, and so leave ``pending``, just after the read has missed it.
+                known[key] = pending[key]
+            elif call.driver is None or call.attempt > 1:
+                known[key] = "new"
+                # The keys of steps never expire.
+                wanted.append((stream, key, since_us if call.driver is None else 0))
+        return wanted
+
+    def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
+        entity = self._entity
+        if entity is None:
+            return
+        if isinstance(found, JournalError):
+            self._fail(entity, asked, found)
+            return
+        undecided: list[AskedKey] = []
+        for question, outcome in zip(asked, found, strict=True):
+            if outcome == UNDECIDED:
+                undecided.append(question)
+                del self.known[question[1]]
+            elif outcome is not None:
+                self.known[question[1]] = outcome
+        if undecided or self._needs_count:
+            self._services.begin_task(self._finish_look_up(entity, undecided), "actorkit.keys")
+        else:
+            entity.go_on()
+
+    @property
+    def _needs_count(self) -> bool:
+        limit = self._services.settings.keys_max
+        return limit > 0 and (self._count is None or self._count >= limit)
+
+    async def _finish_look_up(self, entity: KeyedEntity, undecided: list[AskedKey]) -> None:
+        """Reads the keys that the group read has left open, until their outcomes fill the memory for them."""
+        store, room_bytes = self._services.store, self._services.settings.keys_in_memory_max_bytes
+        some: list[AskedKey] = []
+        try:
+            for start in range(0, len(undecided), _SINGLE_READS_MAX):
+                some = undecided[start : start + _SINGLE_READS_MAX]
+                reads = (store.find_key(stream, key, since_us=since_us) for stream, key, since_us in some)
+                for (_, key, _), record in zip(some, await asyncio.gather(*reads), strict=True):
+                    outcome = None if record is None else record.outcome
+                    self.known[key] = outcome or "new"
+                    room_bytes -= len(outcome or b"")
+                if room_bytes <= 0 or self._entity is None:
+                    break
+            if self._needs_count:
+                # Stored keys expire unseen. A pending key that is stored during the read counts twice until the next.
+                some = [(entity.stream, key, 0) for key, found in self.known.items() if found == "new"]
+                pending = len(self.pending)
+                self._count = pending + await store.count_keys(entity.stream, since_us=self._window_start_us(entity))
+                self._is_counted = True
+        except JournalError as error:
+            if self._entity is not None:
+                self._fail(entity, some, error)
+        else:
+            entity.go_on()
+
+    def _fail(self, entity: KeyedEntity, asked: Sequence[AskedKey], error: JournalError) -> None:
+        """Fails the waiting calls whose keys could not be looked up. The others go on."""
+        keys = {key for _, key, _ in asked}
+        for key in keys:
+            self.known.pop(key, None)
+        for call in entity.waiting or ():
+            if call.key in keys and call.progress == "queued":
+                call.fail(Unavailable(entity.stream, f"the journal cannot be read: {error}"))
+        entity.go_on()
+
+    def _window_start_us(self, entity: KeyedEntity) -> int:
+        services = self._services
+        return max(services.clock.wall_us(), entity.time_us) - int(services.settings.keys_window_s * 1e6)

@@ -1,0 +1,40 @@
+"""PostgreSQL finds a key without reading the entity's other keys."""
+
+import pytest
+
+from actorkit.journal.settings import PostgresSettings
+from tests.journal.test_postgres import asking, opened
+
+KEYLESS = "INSERT INTO record SELECT n, 1, n, 1, 1, 1, 'a', 'b', 'c', NULL, 'o' FROM generate_series(1, 5000) AS n"
+KEYED = """INSERT INTO record SELECT n, 1, n, 1, n, 1, 'a', 'b', 'c', convert_to('k' || n, 'UTF8'), 'o'
+    FROM generate_series(10001, 15000) AS n"""
+
+
+@pytest.mark.parametrize(
+    "before_planning",
+    ["SELECT", "ANALYZE record", f"{KEYLESS}; ANALYZE record"],
+    ids=["no statistics", "statistics of an empty table", "statistics without keys"],
+)
+async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres, before_planning):
+    schema = postgres.new_schema()
+    async with (
+        opened(postgres, schema, PostgresSettings(connections_max=1)) as journal,
+        asking(postgres, schema) as beside,
+    ):
+
+        async def look_up():
+            found = await journal.find_key("pool/a", "k12000", since_us=0)
+            return [found and found.outcome, *await journal.find_keys([("pool/a", key, 0) for key in ("k12000", "k")])]
+
+        async def rows_read():
+            await journal._rest.read("SELECT pg_stat_force_next_flush()")
+            query = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1 AND relname = 'record'"
+            return await beside.fetchval(query, schema)
+
+        await beside.execute("ALTER TABLE record SET (autovacuum_enabled = off)")
+        await beside.execute(f"INSERT INTO stream VALUES (1, 'pool/a'); {before_planning}")
+        assert await look_up() == [None, None, None]
+        await beside.execute(KEYED)
+        before = await rows_read()
+        assert await look_up() == [b"o", b"o", None]
+        assert 0 < await rows_read() - before < 10
