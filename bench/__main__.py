@@ -23,7 +23,16 @@ from rich.table import Table
 from bench.measure import RESULTS, run_benchmark
 
 SUBJECTS = {
-    "commands": ("ask", "durable_commands", "messages", "reminders", "latency", "pydantic_commands", "gc_tuning"),
+    "commands": (
+        "ask",
+        "durable_commands",
+        "keys",
+        "messages",
+        "reminders",
+        "latency",
+        "pydantic_commands",
+        "gc_tuning",
+    ),
     "postgres": ("durable_on_postgres", "required_standby"),
     "http": ("http_reserve", "http_remote_reserve", "availability"),
     "recovery": ("fail_over", "start", "many_entities", "recovery"),

@@ -1,0 +1,137 @@
+"""How much of their speed do entities keep when every command has an idempotency key, and they have millions of keys?
+
+The keys are random UUIDs, the worst case for an index. The journal is first filled with keyed records through the
+interface for copies. A node then starts on it, and takes keyed commands for 30 s and keyless ones for 30 s. A rate is
+that of the last third, except for the first 10 s after the start.
+
+``python -m bench.commands.keys sqlite 1`` measures one case.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, cast
+
+import actorkit
+from actorkit import ActorSystem, CallError
+from actorkit.ids import shard_of
+from actorkit.journal.protocols import KeptStore
+from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.records import encode_outcome
+from bench.measure import resident_mib, result, scratch
+from bench.pools import Counter
+from tests.postgres import running_server
+
+KEYS = {1: 1_000_000, 1_000: 5_000_000}
+"""The number of stored keys, by the number of entities."""
+IN_FLIGHT = 1_000
+SECONDS = 30
+ROWS_AT_ONCE = 20_000
+TARGET = 0.6
+TARGET_AFTER_START = 0.3
+TARGET_MB_PER_MILLION = 32
+
+
+def new_key() -> str:
+    """A key that looks like a random UUID, at a fraction of the cost of ``uuid4()``."""
+    return os.urandom(18).hex()
+
+
+async def fill(url: str, entities: int, keys: int) -> None:
+    store = cast("KeptStore", journal_from_url(url))
+    await store.open(None)
+    outcome, now_us = encode_outcome(bytes(16), b"\xa0"), time.time_ns() // 1000
+    heads: dict[int, int] = {}
+    for number in range(entities):
+        stream = f"counter/pool-{number}"
+        shard = shard_of(stream, store.shards)
+        for done in range(0, keys // entities, ROWS_AT_ONCE):
+            head = heads.get(shard, 0)
+            heads[shard] = head + min(ROWS_AT_ONCE, keys // entities - done)
+            rows = [
+                (shard, position, stream.encode(), 0, b"", 0, b"", now_us, 0, b"\x92\xa0\xa0", key.encode(), outcome)
+                for position in range(head + 1, heads[shard] + 1)
+                for key in [new_key()]
+            ]
+            await store.add_rows("record", rows)
+    await store.close()
+
+
+async def load(pools: list[Any], *, keyed: bool) -> tuple[list[int], int]:
+    """Returns the number of replies in each third of the time, and the number of calls that failed."""
+    replies, failures, running = 0, 0, True
+
+    async def caller(pool: Any) -> None:
+        nonlocal replies, failures
+        while running:
+            try:
+                await (pool.reserve.options(idempotency_key=new_key()) if keyed else pool.reserve)(1)
+                replies += 1
+            except CallError:
+                failures += 1
+
+    callers = asyncio.gather(*(caller(pools[number % len(pools)]) for number in range(IN_FLIGHT)))
+    thirds, begin_s = [], time.monotonic()
+    for third in (1, 2, 3):
+        await asyncio.sleep(begin_s + third * SECONDS / 3 - time.monotonic())
+        thirds.append(replies - sum(thirds))
+    running = False
+    await callers
+    return thirds, failures
+
+
+async def measure(engine: str, url: str, entities: int) -> list[dict[str, Any]]:
+    async with ActorSystem(url) as system:
+        pools = [system.get(Counter, f"pool-{number}") for number in range(entities)]
+        before_mib = resident_mib()
+        keyed, failures = await load(pools, keyed=True)
+        added_mb = (resident_mib() - before_mib) * 1.049
+        keyless, _ = await load(pools, keyed=False)
+        stored = sum([await system.store.count_keys(f"counter/pool-{n}", since_us=0) for n in range(entities)])
+    assert stored >= KEYS[entities] + sum(keyed), "the filled keys belong to the measured entities"
+    case = f"{entities:,} entities with {KEYS[entities]:,} keys on {engine}"
+    first, last, baseline = ([count * 3 / SECONDS] for count in (keyed[0], keyed[-1], keyless[-1]))
+    return [
+        result(f"keyed commands, {case}, against keyless ones", "1/s", last, baseline, target=TARGET),
+        result("the same in the first 10 s", "1/s", first, baseline, target=TARGET_AFTER_START),
+        result("keyed calls that failed", "calls", [failures], [1], target=0, at_most=True),
+        result(
+            "memory that the node added under load, for each million keys",
+            "MB",
+            [added_mb / stored * 1e6],
+            [TARGET_MB_PER_MILLION],
+            target=1,
+            at_most=True,
+        ),
+    ]
+
+
+@contextmanager
+def _journal(engine: str) -> Iterator[str]:
+    if engine == "sqlite":
+        with scratch() as directory:
+            yield f"sqlite:///{directory / 'keys.db'}"
+    else:
+        with running_server() as server:
+            yield f"{server.url}&schema={server.new_schema()}"
+
+
+def run_case(engine: str, entities: int) -> list[dict[str, Any]]:
+    with _journal(engine) as url:
+        actorkit.run(fill(url, entities, KEYS[entities]))
+        return actorkit.run(measure(engine, url, entities))
+
+
+def run() -> list[dict[str, Any]]:
+    """All four cases."""
+    return [line for engine in ("sqlite", "postgresql") for entities in KEYS for line in run_case(engine, entities)]
+
+
+if __name__ == "__main__":
+    print(json.dumps(run_case(sys.argv[1], int(sys.argv[2])) if sys.argv[1:] else run(), indent=2))
