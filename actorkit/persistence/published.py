@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, ov
 
 import msgspec
 
+from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
@@ -49,7 +50,7 @@ class Published(Generic[A, R]):
             raise DeclarationError(
                 f"@published cannot decorate {function!r}. Apply it to a plain method that is not async."
             )
-        if any(each.default is each.empty for each in list(inspect.signature(function).parameters.values())[1:]):
+        if any(each.default is each.empty for each in list(signature_of(function).parameters.values())[1:]):
             raise DeclarationError(
                 f"{function.__qualname__} is published, so it cannot take arguments. Remove all parameters except self."
             )

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar, get_args, get_type_hints
 
 import msgspec
 
+from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
@@ -104,7 +105,7 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
                 raise DeclarationError(
                     f"{cls.__qualname__} has two methods for {event.__qualname__}, one of which is {name}. Keep one."
                 )
-            parameters = len(inspect.signature(member).parameters) - 1 - gets_database
+            parameters = len(signature_of(member).parameters) - 1 - gets_database
             if parameters not in (1, 2) or inspect.iscoroutinefunction(member) is not waits:
                 form = f"{'async def' if waits else 'def'} {name}(self, event{', db' if gets_database else ''})"
                 raise DeclarationError(
@@ -126,7 +127,7 @@ def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: 
         hints = get_type_hints(member)
     except NameError:
         return  # those of a class within a function
-    parameters = list(inspect.signature(member).parameters)
+    parameters = list(signature_of(member).parameters)
     taken = hints.get(parameters[1], event)
     if event not in (get_args(taken) or (taken,)) and not (isinstance(taken, type) and issubclass(event, taken)):
         raise DeclarationError(
