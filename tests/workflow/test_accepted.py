@@ -344,3 +344,23 @@ async def test_a_run_that_returns_without_waiting_for_a_signal_logs_that(actor_s
         await run.result()
         await asyncio.sleep(1)
     assert [each["signals"] for each in logs if each["event"] == "workflow.signals_not_received"] == [["Approval"]]
+
+
+@workflow(name="accepted-batches")
+async def batches(run: Run, taken: list[str]) -> list[str]:
+    for _ in range(7):
+        taken.append((await run.wait(Approval)).by)
+        if taken[-1] == "last":
+            return taken
+    run.again(batches, taken)
+
+
+async def test_signals_that_race_with_again_are_all_received_in_order(actor_system):
+    run = (await actor_system(journal=SlowJournal())).get(batches, "r")
+    await run.start([])
+    names, sending = [*map(str, range(50)), "last"], []
+    for name in names:
+        sending.append(asyncio.ensure_future(run.signal(Approval(name))))
+        await asyncio.sleep(0.013)
+    await asyncio.gather(*sending)
+    assert await run.result() == names

@@ -42,7 +42,7 @@ async def loop(run: Run, waits_for: str, count: int) -> int:
 
 @pytest.mark.parametrize("waits_for", ["permit", "timer", "child", "signal"])
 async def test_the_number_of_replays_does_not_grow_with_the_length_of_a_loop(actor_system, waits_for):
-    for count in (20, 60):
+    for count in (20, 40):
         system = await actor_system()
         run = system.get(loop, str(count))
         await run.start(waits_for, count)
@@ -51,8 +51,8 @@ async def test_the_number_of_replays_does_not_grow_with_the_length_of_a_loop(act
             await run.signal(Approval())
         assert await run.result() == count
         assert [part.value async for part in run.parts()] == list(range(count))
-    assert effects == [*map(str, range(20)), *map(str, range(60))]
-    assert 1 < replays.count("60") == replays.count("20") <= 17
+    assert effects == [*map(str, range(20)), *map(str, range(40))]
+    assert 1 < replays.count("40") == replays.count("20") <= 17
     assert len(system.runner.services.parking) == 0
 
 

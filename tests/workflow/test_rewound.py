@@ -186,3 +186,23 @@ async def test_a_rewind_that_would_relay_a_removed_run_is_rejected(actor_system)
     run = await held_after_removal(actor_system, relays=True)
     with pytest.raises(Rejected, match="rewound-rates/monday again, but that run has been removed"):
         await run.rewind("fetch")
+
+
+@workflow(name="rewound-parent")
+async def parent(run: Run) -> int:
+    child = run.get(sync, "child")
+    await child.start("after")
+    number = int(await fetch("parent", 1))
+    return number + await child.result()
+
+
+async def test_a_parent_and_its_child_are_rewound_without_the_other_noticing(actor_system):
+    system = await actor_system()
+    run, child = system.get(parent, "r"), system.get(sync, "child")
+    await run.start()
+    await reaches(child, "held")
+    world["reply"] = "2"
+    await child.rewind("fetch")
+    assert (await child.result(), (await run.status()).phase) == (2, "held")
+    await run.rewind("fetch")
+    assert await run.result() == 4

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from itertools import groupby, zip_longest
 
+import msgspec
+
 from tests.workflow.model.programs import Timing
 from tests.workflow.model.real import Trial
 from tests.workflow.model.reference import Ambiguous, Model
-from tests.workflow.model.scenarios import MARGIN_S
+from tests.workflow.model.scenarios import LAST, MARGIN_S
 
+_RACE_S = 0.5
 _TIMINGS = [Timing(salt, careful) for careful, salts in ((False, 6), (True, 20)) for salt in range(salts)]
 
 
@@ -24,7 +27,31 @@ def model_of(scenario):
 
 def differences(scenario, model):
     """One line for each difference between the engine and the model."""
-    expected, found = model.observed, Trial(scenario, model).run()
+    return _differences(model.observed, Trial(scenario, model).run())
+
+
+def race_differences(scenario):
+    """The same for a race, which must end as if its action had come clearly before or after the step's end.
+
+    ``None``: the run does not get that far, or there are more right outcomes than these two.
+    """
+    undisturbed, finish = model_of(scenario), f"finish {LAST}"
+    effects = () if undisturbed is None else undisturbed.observed.effects
+    if (at_s := next((effect.at_s for effect in effects if effect.what == finish), None)) is None:
+        return None
+    try:
+        models = [Model(scenario, undisturbed.timing, at_s + offset_s) for offset_s in (-_RACE_S, _RACE_S)]
+    except Ambiguous:
+        return None
+
+    def without_finish(observed):
+        return msgspec.structs.replace(observed, effects=[each for each in observed.effects if each.what != finish])
+
+    found = without_finish(Trial(scenario, max(models, key=lambda model: model.end_s)).run())
+    return min((_differences(without_finish(model.observed), found) for model in models), key=len)
+
+
+def _differences(expected, found):
     lines = []
     for run in sorted({effect.run for effect in expected.effects + found.effects}):
         for wanted, got in zip_longest(_effects_of(expected, run), _effects_of(found, run)):

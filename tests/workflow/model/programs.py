@@ -55,6 +55,19 @@ class Bug(_Node):
     """A defect that the next deployment fixes. The reference model runs the fixed code."""
 
 
+class Garbled(_Node):
+    """A step whose bad result holds the run until an operator rewinds it. ``limited``: the step needs the permit."""
+
+    ticks: int = 1
+    limited: bool = False
+
+
+class Limited(_Node):
+    """Holds the one permit that all runs share."""
+
+    part: Node
+
+
 class Series(_Node):
     parts: tuple[Node, ...]
 
@@ -94,7 +107,21 @@ class Child(_Node):
 
 
 Node: TypeAlias = (
-    Step | Call | Wait | Sleep | Reject | Bug | Series | Parallel | Timeout | Catch | Finally | Pages | Child
+    Step
+    | Call
+    | Wait
+    | Sleep
+    | Reject
+    | Bug
+    | Garbled
+    | Limited
+    | Series
+    | Parallel
+    | Timeout
+    | Catch
+    | Finally
+    | Pages
+    | Child
 )
 
 
@@ -103,6 +130,8 @@ class Program(msgspec.Struct, frozen=True, repr_omit_defaults=True):
     after_commit: Node | None = None
     again: int = 0
     """How often the run calls ``again``."""
+    finale: bool = False
+    """True: the body is followed by the step ``.last``, during which a task receives every ``Ping``."""
 
 
 class Timing(msgspec.Struct, frozen=True):
@@ -138,6 +167,10 @@ class Interpreter:
         job, program = self._job, self._job.program
         self._main = asyncio.current_task()
         await self._execute(program.body, job.name)
+        if program.finale:
+            listener = asyncio.create_task(self._listen())
+            await self._execute(Step(), f"{job.name}.last")
+            listener.cancel()
         if program.after_commit is not None:
             self._host.commit()
             self._committed = True
@@ -146,6 +179,10 @@ class Interpreter:
             rest = msgspec.structs.replace(program, again=program.again - 1)
             self._host.again(Job(f"{job.name}+", rest, job.timing))
         return list(self._seen)
+
+    async def _listen(self):
+        while True:
+            self._seen.append(f"the listener got signal {await self._host.wait('')}")
 
     def _seconds(self, label, ticks):
         if ticks == NEVER:
@@ -162,7 +199,7 @@ class Interpreter:
         if host.is_over:
             # The scenario has ended, and the garbage collector runs a ``finally`` block.
             return
-        if self._job.timing.careful and isinstance(node, Step | Call | Wait | Reject | Child):
+        if self._job.timing.careful and isinstance(node, Step | Call | Wait | Reject | Child | Garbled | Limited):
             await asyncio.sleep(self._seconds(f"before {label}", 1))
         match node:
             case Step(ticks, kind, undo):
@@ -179,6 +216,15 @@ class Interpreter:
                 # In another task, ``gather`` could swallow the defect, and then it would change the result.
                 if asyncio.current_task() is self._main:
                     host.bug()
+            case Garbled(ticks, limited):
+                if asyncio.current_task() is self._main:
+                    await host.garbled(label, self._seconds(label, ticks), limited)
+            case Limited(Wait() as part) if ".finally" in label or ".close" in label:
+                # The engine cannot see past a wait whether a defect passes through, and would ask for the permit.
+                await self._execute(part, label)
+            case Limited(part):
+                async with host.permit():
+                    await self._execute(part, f"{label}.l")
             case Series(parts):
                 for number, part in enumerate(parts):
                     await self._execute(part, f"{label}.{number}")

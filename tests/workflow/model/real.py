@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,8 +13,10 @@ import msgspec
 from actorkit import (
     ActorSystem,
     Event,
+    Limit,
     PersistentActor,
     Rejected,
+    Rule,
     Run,
     State,
     applies,
@@ -30,13 +32,15 @@ from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from tests.workflow.model.programs import Interpreter, Job
-from tests.workflow.model.scenarios import MAIN, MARGIN_S, Cancel, Effect, LateSignal, Observed, Replace
+from tests.workflow.model.scenarios import LAST, MAIN, MARGIN_S, RACE, Cancel, Effect, LateSignal, Observed, Replace
 
 _ATTEMPTS = 3
 _LATE_S = 4.0
 """How long after a deadline a late signal is sent. Other faults delay the run by less."""
 _DOWN_S = 0.01
 _DEPLOYMENT_S = 0.3
+
+_limit = Limit("model-limit", total=Rule(at_once=1))
 
 _trial = None
 """The trial that is running. Steps and entities report to it."""
@@ -93,6 +97,15 @@ async def fail(run: str, label: str, kills: bool) -> str:
     raise ConnectionError(label)
 
 
+@step
+async def garble(run: str, label: str, seconds: float) -> bool:
+    """Returns False until the operator has mended the outside world."""
+    if label in _trial.mended:
+        return True
+    await _trial.service.work(run, label, "", seconds, "ok")
+    return False
+
+
 @workflow(name="model-flow")
 async def flow(run: Run, job: bytes) -> list[str]:
     return await Interpreter(_Host(run), msgspec.json.decode(job, type=Job)).run()
@@ -120,6 +133,16 @@ class _Host:
 
     async def wait(self, about):
         return (await (self._run.wait(Approval, about=about) if about else self._run.wait(Ping))).number
+
+    def permit(self):
+        return _limit(self._run)
+
+    async def garbled(self, label, seconds, limited):
+        async with self.permit() if limited else nullcontext():
+            is_good = await garble(self._run.id, label, seconds)
+        if not is_good:
+            _trial.call_operator(self._run.id, label)
+            raise ValueError(label)
 
     def child(self, job):
         return self._run.get(flow, job.name)(msgspec.json.encode(job))
@@ -178,6 +201,8 @@ class _Service:
         if not request.finished:
             request.finished = True
             trial.effect(run, f"finish {label}")
+        if label == LAST:
+            await trial.start_race()
         if kind == "rejected":
             raise Rejected(label)
         return label
@@ -205,6 +230,11 @@ class Trial:
         self.service = _Service(self)
         self.observed = Observed()
         self.faults = 0
+        self.garbled = {}
+        """The runs that the operator has to rewind, by the label of their garbled step."""
+        self.mended = set()
+        self._operator_is_called = self._race_has_started = None
+        self._races = False
         self._scenario, self._model = scenario, model
         self._journal = _Journal()
         workflows = msgspec.structs.replace(ALONE.workflows, linger_s=scenario.linger_s, runs_max=scenario.runs_max)
@@ -282,6 +312,7 @@ class Trial:
         await self._journal.open(1)
         for presence in await self._journal.announce("", b""):
             await self._journal.depart(presence.member)
+        self._operator_is_called, self._race_has_started = asyncio.Event(), asyncio.Event()
         name = f"node-{len(self._systems)}"
         system = ActorSystem(
             self._journal,
@@ -295,12 +326,15 @@ class Trial:
         self._systems.append(system)
         await system.start()
         self._system = system
+        if self._scenario.parks:
+            system.runner.services.parking.outcomes_min = 0
         run = system.get(flow, MAIN)
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._operate(system))
             awaiting = group.create_task(self._await_result(run)) if self._is_started else None
             while self._script:
                 at_s, index, action = self._script[0]
-                await asyncio.sleep(at_s - self.loop.now_s)
+                await (self._wait_for_race() if index == RACE else asyncio.sleep(at_s - self.loop.now_s))
                 if isinstance(action, Replace):
                     awaiting.cancel()
                     self.observed.awaited = None
@@ -308,6 +342,37 @@ class Trial:
                 del self._script[0]
                 if action is None or isinstance(action, Replace):
                     awaiting = group.create_task(self._await_result(run))
+
+    async def start_race(self):
+        self._races = True
+        self._race_has_started.set()
+        for _ in range(-self._scenario.race.turns if self._scenario.race else 0):
+            await asyncio.sleep(0)
+
+    async def _wait_for_race(self):
+        if not self._races:
+            await self._race_has_started.wait()
+        for _ in range(self._scenario.race.turns):
+            await asyncio.sleep(0)
+
+    def call_operator(self, id, label):
+        self.garbled[label] = id
+        self.loop.call_in(self._process, 0, self._operator_is_called.set)
+
+    async def _operate(self, system):
+        while True:
+            await self._operator_is_called.wait()
+            await asyncio.sleep(_DEPLOYMENT_S)
+            self._operator_is_called.clear()
+            while self.garbled:
+                label, id = self.garbled.popitem()
+                run = system.get(flow, id)
+                while (status := await run.status()).phase == "running":
+                    await asyncio.sleep(_DEPLOYMENT_S)
+                if status.phase == "held" and label in status.why:
+                    self.mended.add(label)
+                    self.faults += 1
+                    await run.rewind("garble")
 
     @property
     def _is_started(self):

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from contextvars import Context, ContextVar
 from itertools import pairwise
 
 from actorkit.errors import Rejected, SimulationStuck, StepFailed
 from actorkit.testing.simulation.loop import SimulatedLoop
 from tests.workflow.model.programs import TICK_S, Interpreter, Job
-from tests.workflow.model.scenarios import MAIN, MARGIN_S, Cancel, Effect, LateSignal, Observed, Replace
+from tests.workflow.model.scenarios import MAIN, MARGIN_S, RACE, Cancel, Effect, LateSignal, Observed, Replace
 
 _LATENCY_S = 0.001
 _END_OF_TIME_S = 1e9
@@ -67,18 +67,24 @@ class _Loop(SimulatedLoop):
 class Model:
     """Executes a scenario. Afterwards it holds what was ``observed``, and the ``schedule`` of the script."""
 
-    def __init__(self, scenario, timing):
+    def __init__(self, scenario, timing, race_s=None):
+        """``race_s`` is the time at which the action of the scenario's race is sent."""
         self.timing = timing
         self.loop = _Loop(self)
         self.observed = Observed()
         self.schedule = []
         """The time, the index and the action for each action that was sent."""
         self.runs = {}
+        self.tickets = []
+        """The execution and the future of each request for the permit, in order. The first has the permit."""
+        self.requested_s = -MARGIN_S
         self.ambiguity = None
         self._events_s = [0.0]
         self._late = None
         self._script = scenario.script
         main = self.loop.create_task(self._begin(scenario.program))
+        if race_s is not None:
+            self.loop.pause_for(race_s).add_done_callback(lambda _: self._act_and_note(RACE, scenario.race.action))
         with suppress(SimulationStuck):
             self.loop.run_forever()
         main.result()
@@ -95,7 +101,10 @@ class Model:
                 timed.append((self.timing.seconds(f"action {index}", action.tick), index, action))
         for at_s, index, action in sorted(timed):
             await self.take(at_s - self.loop.now_s)
-            self.observed.accepted[index] = self._act(index, action)
+            self._act_and_note(index, action)
+
+    def _act_and_note(self, index, action):
+        self.observed.accepted[index] = self._act(index, action)
 
     def _act(self, index, action):
         self.schedule.append((self.loop.now_s, index, action))
@@ -250,9 +259,11 @@ class _Execution:
         if self._abandoned_children:
             await asyncio.wait(self._abandoned_children)
         complete = await self._compensate(everything=phase == "refused")
-        if phase == "again" and self._cancelled_late:
-            # The function had already ended, so the cancellation prevents the next round.
+        if phase != "refused" and self._cancelled_late:
+            # The function had already ended, but an accepted cancellation takes effect.
+            self._compensations = [entry for entry in self._compensations if entry.taken]
             phase, result = "refused", None
+            complete &= await self._compensate(everything=True)
         return "stuck" if phase == "refused" and not complete else phase, result
 
     async def _compensate(self, *, everything):
@@ -357,6 +368,35 @@ class _Execution:
                 raise
         entry.taken = True
         return result
+
+    @asynccontextmanager
+    async def permit(self):
+        model, ticket = self._model, (self, self._model.loop.create_future())
+        if model.loop.now_s - model.requested_s < 1 and (not model.tickets or model.tickets[-1][0] is not self):
+            model.ambiguity = "two requests for the permit race"
+        model.requested_s = model.loop.now_s
+        await self._latency("permit")
+        model.tickets.append(ticket)
+        try:
+            if model.tickets[0] is not ticket:
+                await ticket[1]
+                await self._latency("grant")
+            yield
+        finally:
+            model.tickets.remove(ticket)
+            if model.tickets and not model.tickets[0][1].done() and not self.is_over:
+                model.tickets[0][1].set_result(None)
+        await self._latency("release")
+
+    async def garbled(self, label, seconds, limited):
+        """A rewind costs no time, but the repeated step has to wait for the permit."""
+        async with self.permit() if limited else nullcontext():
+            await self._step(label, "", seconds, "ok")
+        if any(execution is self for execution, _ in self._model.tickets):
+            self._model.ambiguity = "a rewind has the run's other tasks queue again"
+        if limited:
+            async with self.permit():
+                pass
 
     async def start_child(self, job):
         await self._latency("start")

@@ -14,6 +14,8 @@ from tests.workflow.model.programs import (
     Catch,
     Child,
     Finally,
+    Garbled,
+    Limited,
     Pages,
     Parallel,
     Program,
@@ -27,6 +29,10 @@ from tests.workflow.model.programs import (
 
 MAIN = "main"
 """The id of the run that the script addresses."""
+LAST = "main.last"
+"""The label of the step with whose end a ``Race`` is sent."""
+RACE = 99
+"""The index of the action of a ``Race``."""
 MARGIN_S = 10.0
 """Independent events are at least this far apart. All faults of a scenario together delay a run by less."""
 
@@ -57,6 +63,13 @@ class Replace(_Data):
     program: Program
 
 
+class Race(_Data):
+    """Sent as the step ``main.last`` ends, so many turns of the event loop before (negative) or after."""
+
+    action: Signal | Cancel
+    turns: int
+
+
 class Fault(_Data):
     """Strikes after a write or an effect, which ``after`` selects, plus a delay and some turns of the event loop."""
 
@@ -72,6 +85,9 @@ class Scenario(_Data):
     faults: tuple[Fault, ...] = ()
     linger_s: float = 5.0
     runs_max: int = 100
+    parks: bool = False
+    """True: every waiting run keeps its execution, however short its history is."""
+    race: Race | None = None
 
 
 class Effect(NamedTuple):
@@ -105,7 +121,7 @@ _undo = st.sampled_from(["", "", "call", "step", "by result", "by result", "reje
 _step_kind = st.sampled_from([*["ok"] * 6, "rejected", "flaky", "flaky", "meets cancellation", "exhausted", "kills"])
 _how = st.sampled_from(["gather", "task group", "race", "as completed"])
 
-_LEAVES = [*[Step] * 6, *[Wait] * 4, *[Call] * 3, Sleep, Sleep, Reject, Bug]
+_LEAVES = [*[Step] * 6, *[Wait] * 4, *[Call] * 3, Sleep, Sleep, Reject, Bug, Garbled, *[Limited] * 3]
 _BRANCHES = [*[Series] * 4, *[Parallel] * 4, *[Timeout] * 3, Catch, Finally, Finally, Pages, Child, Child]
 
 
@@ -119,6 +135,10 @@ def _node(draw, depth):
         return Wait(draw(_about))
     if kind is Sleep:
         return Sleep(draw(_long_ticks))
+    if kind is Garbled:
+        return Garbled(draw(_ticks), draw(st.booleans()))
+    if kind is Limited:
+        return Limited(draw(st.sampled_from([Step(1), Step(3), Step(2, "flaky"), Step(1, "rejected"), Wait()])))
     if kind is Series or kind is Parallel:
         parts = tuple(_node(draw, depth - 1) for _ in range(draw(st.integers(2, 3))))
         return Series(parts) if kind is Series else Parallel(draw(_how), parts)
@@ -163,4 +183,14 @@ def scenarios(draw, depth=2):
     script = [_action(draw) for _ in range(draw(st.integers(0, 5)))]
     if draw(st.integers(0, 3)) == 3:
         script.append(LateSignal(draw(st.integers(0, 4))))
-    return Scenario(program, tuple(script), draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0])))
+    faults, linger_s = draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0]))
+    return Scenario(program, tuple(script), faults, linger_s, parks=draw(st.booleans()))
+
+
+@st.composite
+def races(draw):
+    """A signal or a cancellation races with the end of the run, or with its commit."""
+    program = Program(_node(draw, 1), draw(st.sampled_from([None, Series(())])), finale=True)
+    script = tuple(Signal(draw(st.integers(1, 6)), draw(_about)) for _ in range(draw(st.integers(0, 2))))
+    race = Race(draw(st.sampled_from([Signal(0), Cancel(0)])), draw(st.integers(-4, 4)))
+    return Scenario(program, script, draw(_tuples(_fault, 0, 2)), parks=draw(st.booleans()), race=race)

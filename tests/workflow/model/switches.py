@@ -1,7 +1,7 @@
 """The model test is tested: each switch removes one fix from the engine, and has a scenario that then differs.
 
 Faults that have no counterpart under plain asyncio have no switch here, and are tested in ``tests/workflow``: results
-that cannot be stored, step names, long histories, versions, ``status()``, ``terminate`` and ``rewind``.
+that cannot be stored, step names, long histories, versions, ``status()`` and ``terminate``.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from actorkit.workflow.body_loop import BodyLoop
 from actorkit.workflow.children import Child as ChildAwait
 from actorkit.workflow.compensations import Compensation, Compensations
 from actorkit.workflow.dispatching import Dispatcher
+from actorkit.workflow.drive import Drive
 from actorkit.workflow.execution import Execution
 from actorkit.workflow.history import RunHistory
+from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.runner import Runner
 from actorkit.workflow.signals import Signals
 from tests.workflow.model.programs import (
@@ -30,6 +32,8 @@ from tests.workflow.model.programs import (
     Catch,
     Child,
     Finally,
+    Garbled,
+    Limited,
     Pages,
     Parallel,
     Program,
@@ -40,7 +44,7 @@ from tests.workflow.model.programs import (
     Timeout,
     Wait,
 )
-from tests.workflow.model.scenarios import Cancel, LateSignal, Replace, Scenario, Signal
+from tests.workflow.model.scenarios import Cancel, LateSignal, Race, Replace, Scenario, Signal
 
 
 class Switch(NamedTuple):
@@ -111,12 +115,12 @@ SWITCHES = [
     Switch(
         "a signal after its deadline wins",
         Scenario(program(Catch(Timeout(1, Wait()))), (LateSignal(0),)),
-        edited(Signals.next_outcome, "(signal is None or timer_us <= signal.at_us)", "signal is None"),
+        edited(Signals.next_outcome, "(signal is None or timer_us + _WAKE_US <= signal.at_us)", "signal is None"),
     ),
     Switch(
         "a repeated signal counts twice",
         Scenario(program(Wait(), Wait()), (Signal(1),)),
-        edited(Entity.handle, "if call.key is not None or call.attempt > 1:", "if call.attempt > 1:"),
+        edited(Entity.handle, "call.key is not None or call.attempt > 1", "call.attempt > 1"),
     ),
     Switch(
         "a signal after replace goes to the old run",
@@ -141,7 +145,7 @@ SWITCHES = [
     Switch(
         "attempts start over after a crash",
         Scenario(program(Step(kind="kills"))),
-        edited(Dispatcher.resume, "record = attempts.get(job.step.key)", "record = None"),
+        edited(Dispatcher.resume, "attempts.get(job.step.key)", "None"),
     ),
     Switch(
         "an abandoned step is retried",
@@ -196,5 +200,23 @@ SWITCHES = [
         "a timer beyond any date holds the run",
         Scenario(Program(Series((Timeout(NEVER, Step()), Sleep(NEVER))))),
         edited(BodyLoop.call_at, "min(max(when * 1e6, 0), NEVER_US)", "when * 1e6"),
+    ),
+    Switch(
+        "a cancellation after the function has returned is ignored",
+        Scenario(program(Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))), (Cancel(4),)),
+        edited(Execution._unwound, "self._is_cancelled_late", "False"),
+    ),
+    Switch(
+        "a step that is rewound runs without its permit",
+        Scenario(program(Child(program(Sleep(1), Limited(Step(3))), detached=True), Garbled(3, limited=True), Step())),
+        replaced(AfterRewind, "admit", lambda self, execution, asked: asked),
+    ),
+]
+
+RACE_SWITCHES = [
+    Switch(
+        "a signal reaches the function only when it is durable",
+        Scenario(Program(Call(), finale=True), race=Race(Signal(0), -1)),
+        edited(Drive.hear, "    self._is_woken = True\n", "    if self.is_live:\n        return\n"),
     ),
 ]

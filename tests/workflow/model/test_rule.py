@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from hypothesis import HealthCheck, assume, example, given, settings
 
-from tests.workflow.model.comparison import differences, model_of
-from tests.workflow.model.programs import Catch, Program, Step, Timeout
-from tests.workflow.model.scenarios import Cancel, Scenario, scenarios
+from tests.workflow.model.comparison import differences, model_of, race_differences
+from tests.workflow.model.programs import Bug, Catch, Finally, Limited, Program, Series, Step, Timeout
+from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios
 
 _generous = settings(suppress_health_check=list(HealthCheck), report_multiple_bugs=False)
 
@@ -23,8 +23,20 @@ def check(scenario):
 # A cancellation that arrives between two rounds, while an abandoned step is compensated.
 @example(Scenario(Program(Catch(Timeout(1, Step(3, undo="step"))), again=1), (Cancel(2),)))
 @example(Scenario(Program(Catch(Timeout(1, Step(3, undo="rejected step"))), again=1), (Cancel(2),)))
+# A block under a limit on the way out of a defect.
+@example(Scenario(Program(Finally(Series((Bug(), Step())), Limited(Step())))))
+# A cancellation after the function has returned.
+@example(Scenario(Program(Series((Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))))), (Cancel(4),)))
 def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
     check(scenario)
+
+
+@settings(_generous, max_examples=40)
+@given(races())
+def test_an_action_that_races_with_the_end_comes_either_before_or_after_it(scenario):
+    found = race_differences(scenario)
+    assume(found is not None)
+    assert found == []
 
 
 @pytest.mark.long

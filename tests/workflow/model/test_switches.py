@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.workflow.model.comparison import differences, model_of
-from tests.workflow.model.switches import SWITCHES
+from tests.workflow.model.comparison import differences, model_of, race_differences
+from tests.workflow.model.switches import RACE_SWITCHES, SWITCHES
 
 
 @pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
@@ -14,3 +14,10 @@ def test_the_model_finds_the_fault(switch):
     assert differences(switch.scenario, model) == []
     with switch.removed():
         assert differences(switch.scenario, model) != []
+
+
+@pytest.mark.parametrize("switch", RACE_SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
+def test_the_model_finds_the_fault_in_a_race(switch):
+    assert race_differences(switch.scenario) == []
+    with switch.removed():
+        assert race_differences(switch.scenario)
