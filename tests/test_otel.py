@@ -38,6 +38,7 @@ from actorkit.otel import instrument, uninstrument
 from actorkit.persistence.records import decode_metadata
 from actorkit.projection import AtLeastOnce, Cause, Projections, Table, key, on
 from tests.test_context import until
+from tests.workflow.kit import settings
 
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
 
@@ -323,7 +324,7 @@ async def test_a_replay_drops_the_spans_that_the_workflow_function_makes(spans, 
 async def test_a_step_that_a_restart_interrupts_has_a_span_for_each_attempt(spans, tmp_path, monkeypatch, caplog):
     monkeypatch.setitem(globals(), "own_tracer", spans.provider.get_tracer("own"))
     for count in (1, 2):
-        async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2) as system:
+        async with ActorSystem(f"sqlite:///{tmp_path}/j.db", shards=2, settings=settings(stop_timeout_s=0)) as system:
             if count == 1:
                 await system.get(otel_interrupted, "a").start()
 

@@ -13,6 +13,7 @@ from typing import Any, Final, Generic, TypeVar, cast, overload
 
 import structlog
 
+from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.workflow.threads import StepThreads
 
@@ -43,7 +44,7 @@ class Dependency(Generic[T]):
             raise DeclarationError(f"The dependency {self.name} must yield its value itself. Remove @contextmanager.")
         self.needs = injected_parameters(provider)
         try:
-            inspect.signature(provider).bind()
+            signature_of(provider).bind()
         except TypeError as error:
             raise DeclarationError(
                 f"The dependency {self.name} is called without arguments ({error}). Use a default or inject(...)."
@@ -155,7 +156,7 @@ def inject(dependency: Dependency[T], /) -> T:
 def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[Any]]:
     """Returns the dependencies of a function by parameter name. Raises ``DeclarationError`` for a misplaced one."""
     found: dict[str, Dependency[Any]] = {}
-    for name, parameter in inspect.signature(function).parameters.items():
+    for name, parameter in signature_of(function).parameters.items():
         if isinstance(parameter.default, Dependency):
             raise DeclarationError(
                 f"The parameter {name!r} of {function.__qualname__} needs inject(...) as its default."

@@ -12,29 +12,21 @@ from typing import Any, Final, cast
 import structlog
 
 from actorkit._util.backoff import backoff_s
-from actorkit._util.bare_loop import BareLoop
-from actorkit._util.spans import tracing
 from actorkit._util.stalls import stall_watch
-from actorkit.call_context import ambient
 from actorkit.errors import HoldRun, IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.persistence.calls import Call
+from actorkit.workflow.attempts import run_attempt
 from actorkit.workflow.body_loop import BodyLoop
-from actorkit.workflow.dependencies import step_dependencies
-from actorkit.workflow.django_connections import recover_django
-from actorkit.workflow.failures import KEEPS_INTERRUPTING, mark_permanent, permanent_cause
+from actorkit.workflow.failures import KEEPS_INTERRUPTING, permanent_cause
 from actorkit.workflow.history import Activity
-from actorkit.workflow.hooks import await_with_hooks, hooks
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.outcomes import StepOutcome, checked_refusal, refusal_as_stored
 from actorkit.workflow.parts import Channels, TooManyParts
 from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.records import Attempts
 from actorkit.workflow.saving import UNSAVED_MAX, Saver
-from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.services import DriveServices, Slots
 from actorkit.workflow.texts import error_text, storable
-from actorkit.workflow.threads import step_threads
-from actorkit.workflow.time_limit import TimeLimit
 from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait
 
 __all__ = ["Dispatcher"]
@@ -461,7 +453,8 @@ class Dispatcher:
             return
         try:
             if isinstance(work, FunctionCall):
-                job.reply = (await self._measure_function(job, work),)
+                key = partial(self._key_of, job.step)
+                job.reply = (await run_attempt(self._services, self._stream, self._channels, job, work, key),)
             elif isinstance(work, Relay):
                 await self._relay(job, work)
                 job.reply = (None,)
@@ -473,60 +466,6 @@ class Dispatcher:
             raise
         except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
             job.reply = error
-
-    async def _measure_function(self, job: Job, work: FunctionCall) -> object:
-        services, step, began_s = self._services, job.step, self._services.loop.time()
-        try:
-            if tracing.tracer is None:
-                return await self._run_function(job, work)
-            with tracing.tracer.step(self._stream, step.name, job.attempt, step.trace, services.clock.wall_us()):
-                return await self._run_function(job, work)
-        finally:
-            services.step_seconds.observe(services.loop.time() - began_s)
-
-    async def _run_function(self, job: Job, work: FunctionCall) -> object:
-        """Runs a function with effects outside, at least once."""
-        services, step = self._services, job.step
-        attempt = job.current = Attempt(
-            self._stream, step.name, job.attempt, partial(self._channels.take_back, step.key)
-        )
-        ambient.set(step.trace)
-        under_key.set(partial(self._key_of, step))
-        publisher.set(partial(self._publish, job, attempt))
-        current_attempt.set(attempt)
-        step_dependencies.set(services.dependencies)
-        step_threads.set(services.threads)
-        limit = None
-        if work.timeout_s is not None:
-            limit = attempt.limit = TimeLimit(work.timeout_s, services.settings.open_timeout_s, job.cancel)
-            limit.start()
-        try:
-            if hooks:
-                begin = partial(services.begin_function, step.name, work)
-                result = await await_with_hooks(attempt, begin, has_thread=work.slot == "thread")
-            else:
-                result = await services.begin_function(step.name, work)
-        except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, Exception) and work.slot == "task" and not isinstance(services.loop, BareLoop):
-                await recover_django(error)
-            if limit is None or not limit.exceeded or isinstance(error, Rejected | HoldRun):
-                raise
-            raise TimeoutError(limit.exceeded) from None
-        finally:
-            if limit is not None:
-                limit.stop()
-        if limit is not None and limit.exceeded:
-            # The function has swallowed its cancellation, so its result may be partial.
-            raise TimeoutError(limit.exceeded)
-        return result
-
-    def _publish(self, job: Job, attempt: Attempt, part: bytes, channel: str) -> None:
-        if not job.is_stopped and job.current is attempt:
-            try:
-                self._channels.tail(channel).publish(job.step.key, part)
-            except TooManyParts as error:
-                mark_permanent(error)
-                raise
 
     async def _relay(self, job: Job, work: Relay) -> None:
         try:
@@ -571,7 +510,7 @@ class Dispatcher:
                 # The step is ending the process. Its attempt stays stored as running, as after any other crash.
                 job.timer = self._services.loop.call_later(self._services.settings.retry_max_s, self._start_again, job)
                 return
-            self._failed(job, reply or asyncio.CancelledError())
+            self._failed(job, reply if isinstance(reply, BaseException) else asyncio.CancelledError())
         if self._driver[0] in self._services.grace.leaving:
             self.flush()
         self.changed()

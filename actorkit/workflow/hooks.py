@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.workflow.scope import Attempt
 
@@ -72,7 +73,7 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
     if not inspect.isgeneratorfunction(function) and not inspect.isasyncgenfunction(function):
         raise DeclarationError(f"The step hook {name} must yield once, where the step runs. Use no @contextmanager.")
     try:
-        inspect.signature(function).bind(None)
+        signature_of(function).bind(None)
     except TypeError:
         raise DeclarationError(f"The step hook {name} must take one argument, a StepAttempt.") from None
     hook, is_async = StepHook(), inspect.isasyncgenfunction(function)

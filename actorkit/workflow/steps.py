@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
+from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.captures import Captures, callers
@@ -91,7 +92,7 @@ class StepFunction(Generic[P, R]):
         function: Callable[..., Any] = self.function
         if self._needs:
             needs = self._needs if function is self._declared else injected_parameters(function)
-            given = inspect.signature(function).bind_partial(*args, **kwargs).arguments
+            given = signature_of(function).bind_partial(*args, **kwargs).arguments
             limit = None if attempt is None else attempt.limit
             for name, each in needs.items():
                 if name not in given:
@@ -117,10 +118,11 @@ def _is_plain(function: object) -> bool:
 def _without(function: Callable[..., Any], names: set[str]) -> Callable[..., Any]:
     """Returns a stand-in that has the function's signature without these parameters."""
     stand_in: Any = update_wrapper(lambda: None, function)
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     kept = [parameter for name, parameter in signature.parameters.items() if name not in names]
     stand_in.__signature__ = signature.replace(parameters=kept)
-    stand_in.__annotations__ = {name: hint for name, hint in function.__annotations__.items() if name not in names}
+    hints = {**{parameter.name: parameter.annotation for parameter in kept}, "return": signature.return_annotation}
+    stand_in.__annotations__ = {name: hint for name, hint in hints.items() if hint is not signature.empty}
     return cast("Callable[..., Any]", stand_in)
 
 
