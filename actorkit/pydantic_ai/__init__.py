@@ -2,6 +2,7 @@
 
 Start with ``durable``, the capability. ``steps`` runs and retries its operations, and ``requests`` says what each asks.
 ``results``, ``failures`` and ``usage`` store how they end; ``deps`` and ``changes`` store what they change.
+``values`` stores objects with their classes.
 ``streaming`` publishes the model's text, and ``waiting`` waits for answers.
 """
 

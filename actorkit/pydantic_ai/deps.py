@@ -6,7 +6,8 @@ step holds all changes since the outcome before it. A replay makes them again in
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import asyncio
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -16,7 +17,7 @@ from actorkit.pydantic_ai.changes import stored_changes
 from actorkit.workflow.execution import Execution
 from actorkit.workflow.memory import Snapshot
 
-__all__ = ["Watch", "shared_variables", "watching"]
+__all__ = ["Watch", "shared_variables", "take_changes", "watching"]
 
 
 def shared_variables(ctx: RunContext[Any]) -> dict[str, object]:
@@ -32,21 +33,21 @@ class Watch:
         self._variables = [(name, value)]
         self._snapshot: Snapshot | None = None
         self._told = 0
-        """The number of outcomes up to which the workflow function has made no change since the snapshot."""
+        """The number of outcomes at the time of the snapshot. The workflow function runs after each further one."""
         self.steps = 0
 
     def begin(self) -> None:
         """Notes that an attempt begins."""
         if self._snapshot is None:
-            self._take_snapshot(self._execution.told)
+            self._take_snapshot()
 
     def take_changes(self) -> bytes:
         """Returns the changes for the outcome of a step that is about to end."""
         if self._snapshot is None:
             return b""  # The step was abandoned.
-        changes = stored_changes(self._execution.memory, self._snapshot)
+        changes = stored_changes(self._execution.memory, self._snapshot, is_alone=self._execution.told == self._told)
         if self.steps > 1:
-            self._take_snapshot(self._execution.told + 1)
+            self._take_snapshot()
         else:
             self._snapshot = None
         return changes
@@ -56,16 +57,32 @@ class Watch:
 
         ``outcomes`` is the number of outcomes that have ended the attempt, such as a timeout.
         """
-        if self._snapshot is not None and self.steps == 1 and self._execution.told <= self._told + outcomes:
+        is_alone = self.steps == 1 and self._execution.told <= self._told + outcomes
+        if self._snapshot is not None and is_alone:
             self._snapshot.restore()
             self._snapshot = None
 
-    def _take_snapshot(self, told: int) -> None:
-        self._snapshot, self._told = Snapshot(self._execution.memory, self._variables, objects=True), told
+    def _take_snapshot(self) -> None:
+        self._snapshot = Snapshot(self._execution.memory, self._variables, objects=True)
+        self._told = self._execution.told
+
+
+async def take_changes(execution: Execution, watches: list[Watch]) -> list[bytes]:
+    """Returns the changes for the outcome of the calling attempt, which must end next."""
+    if not watches:
+        return []
+    # The workflow function must get this outcome before the next step takes its changes. Otherwise a hook would run
+    # after those changes now, but before them on replay.
+    turn = cast("asyncio.Lock", execution.attached.setdefault(take_changes, asyncio.Lock()))
+    task = asyncio.current_task()
+    assert task is not None
+    await turn.acquire()
+    task.add_done_callback(lambda _: turn.release())
+    return [changes for watch in watches if (changes := watch.take_changes())]
 
 
 @contextmanager
-def watching(execution: Execution, variables: Mapping[str, object]) -> Iterator[list[Watch]]:
+def watching(execution: Execution, variables: Mapping[str, object]) -> Generator[list[Watch]]:
     """Gives one step the watches of those variables that hold data."""
     known = cast("dict[tuple[str, int], Watch]", execution.attached.setdefault(Watch, {}))
     watches = {

@@ -30,13 +30,12 @@ from pydantic_ai.models import Model
 
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import ConfigurationError
-from actorkit.pydantic_ai.requests import conversation, request_for
+from actorkit.pydantic_ai.requests import request_about, request_for
 from actorkit.pydantic_ai.results import Codec, unstorable
 from actorkit.pydantic_ai.steps import run_operation, run_step, this_execution
 from actorkit.pydantic_ai.streaming import publish_text
 from actorkit.pydantic_ai.usage import ToolCallWithUsage
 from actorkit.pydantic_ai.waiting import SignalWaiter
-from actorkit.workflow.requests import request_of
 from actorkit.workflow.run import in_workflow
 from actorkit.workflow.scope import current_attempt
 
@@ -170,5 +169,5 @@ async def record_messages(result: AgentRunResult[Any]) -> str:
     async def messages() -> str:
         return result.new_messages_json().decode()
 
-    request = request_of(this_execution().memory, [conversation(result.new_messages())])
+    request = request_about(this_execution().memory, result.new_messages())
     return await run_step("record_messages", messages, str, 1, request)

@@ -6,7 +6,8 @@ The digests of subjects are stored, so what counts as a subject must never chang
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 from pydantic_ai import (
     BinaryContent,
@@ -21,6 +22,7 @@ from pydantic_ai import (
     ToolCallPart,
     ToolReturnPart,
     UploadedFile,
+    UserError,
     UserPromptPart,
 )
 from pydantic_ai.durable_exec import (
@@ -34,33 +36,42 @@ from pydantic_ai.durable_exec import (
     WorkspaceCallParams,
 )
 
-from actorkit.workflow.memory import Memory
+from actorkit.pydantic_ai.results import as_sent
+from actorkit.workflow.memory import Memory, class_of
 from actorkit.workflow.outcomes import Request
 from actorkit.workflow.requests import request_of
 
-__all__ = ["conversation", "request_for"]
+__all__ = ["request_about", "request_for"]
+
+_request: Final = partial(request_of, values_max=1_000_000)
 
 
 def request_for(memory: Memory, params: object) -> Request | None:
     """Returns the request of an operation; ``None`` for one that has no answer, such as the delivery of an event."""
     match params:
         case ModelRequestParams(messages=messages, run_context=ctx):
-            return request_of(memory, [_newest(messages)], [_instructions(messages), _deps(memory, ctx)])
+            context = _context(memory, ctx) if ctx.run_step <= 1 else []
+            return _request(memory, [_newest(messages)], [_instructions(messages), *context])
         case ToolsetCallToolParams() | DynamicToolsetCallToolParams():
-            return request_of(memory, [[params.name, _arguments(params)]])
+            return _request(memory, [[params.name, _arguments(params)]])
         case ModelCompactMessagesParams():
-            return request_of(memory, [conversation(params.request_context.messages)])
+            return request_about(memory, params.request_context.messages)
         case CapabilityOperationParams():
-            return request_of(memory, map(_argument, params.arguments.values()))
+            return _request(memory, map(_argument, params.arguments.values()))
         case WorkspaceCallParams(call=call):
-            return request_of(memory, [[call.method, call.path, call.destination, call.data, call.command]])
+            return _request(memory, [[call.method, call.path, call.destination, call.data, call.command]])
         case ToolsetGetToolsParams(ctx=ctx):
-            return request_of(memory, [], _deps(memory, ctx))
+            return _request(memory, [], _context(memory, ctx))
         case _:
             return None
 
 
-def conversation(messages: Sequence[ModelMessage]) -> list[object]:
+def request_about(memory: Memory, messages: Sequence[ModelMessage]) -> Request:
+    """Returns the request of a step that is given these messages."""
+    return _request(memory, [_conversation(messages)])
+
+
+def _conversation(messages: Sequence[ModelMessage]) -> list[object]:
     """Returns what the user, the model and the tools have said."""
     return [said for message in messages for said in _said(message)]
 
@@ -75,7 +86,14 @@ def _said(message: ModelMessage) -> Iterator[object]:
             yield ["call", part.tool_name, part.args_as_dict()]
         elif isinstance(part, ToolReturnPart) and part.outcome == "success" and part.tool_kind is None:
             # Pydantic AI words the other results itself. The call before them shows that they are there.
-            yield ["result", part.tool_name, _content(part.content)]
+            yield ["result", part.tool_name, _content(_result(part.content))]
+
+
+def _result(content: object) -> object:
+    try:
+        return as_sent(content)
+    except UserError:
+        return None  # The model will report it.
 
 
 def _content(content: Any) -> object:
@@ -99,7 +117,7 @@ def _newest(messages: Sequence[ModelMessage]) -> list[object]:
     response = max((n for n, each in enumerate(messages) if isinstance(each, ModelResponse)), default=0)
     prompts = (n for n, each in enumerate(messages) if any(isinstance(part, UserPromptPart) for part in each.parts))
     prompt = max(prompts, default=response)
-    return conversation(messages if prompt >= response else [messages[prompt], *messages[response:]])
+    return _conversation(messages if prompt >= response else [messages[prompt], *messages[response:]])
 
 
 def _instructions(messages: Sequence[ModelMessage]) -> list[object]:
@@ -108,9 +126,9 @@ def _instructions(messages: Sequence[ModelMessage]) -> list[object]:
     return [system, [each.instructions for each in requests[-1:]]]
 
 
-def _deps(memory: Memory, ctx: RunContext[Any]) -> object:
+def _context(memory: Memory, ctx: RunContext[Any]) -> list[object]:
     contents = memory.contents(ctx.deps, objects=True)
-    return ctx.deps if contents is None else contents
+    return [ctx.deps if contents is None else contents, ctx.metadata]
 
 
 def _arguments(params: ToolsetCallToolParams | DynamicToolsetCallToolParams) -> object:
@@ -124,5 +142,5 @@ def _arguments(params: ToolsetCallToolParams | DynamicToolsetCallToolParams) -> 
 def _argument(value: Any) -> object:
     if isinstance(value, ModelRequestContextProjection):
         return _newest(value.messages)
-    items: Any = value if isinstance(value, list) else [value]  # pyright: ignore[reportUnknownVariableType]
-    return conversation(items) if all(isinstance(each, ModelRequest | ModelResponse) for each in items) else value
+    items: Any = value if class_of(value) is list else [value]
+    return _conversation(items) if all(isinstance(each, ModelRequest | ModelResponse) for each in items) else value

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import json
+import math
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any, Final, cast
+from typing import Any, Final, TypeGuard
 
-from pydantic import ConfigDict, TypeAdapter
+import msgspec
+from pydantic import BaseModel, ConfigDict, TypeAdapter
 from pydantic_ai import BinaryContent, FileUrl, ToolReturn, UploadedFile, UserError
 from pydantic_ai.durable_exec import DurabilityCodec
 
-__all__ = ["Codec", "as_sent", "unstorable"]
+from actorkit.persistence.untyped import restored
+from actorkit.pydantic_ai.values import UNREADABLE, Reader, Writer
+from actorkit.workflow.memory import Memory, class_of
+
+__all__ = ["Codec", "as_sent", "originals_of", "unstorable", "with_originals"]
 
 _FILES: Final = (BinaryContent, FileUrl, UploadedFile)
+_MEMORY: Final = Memory(None)
 _AS_SENT: Final = TypeAdapter[Any](Any, config=ConfigDict(ser_json_bytes="base64"))
 
 
@@ -40,9 +50,8 @@ def unstorable(error: Exception) -> UserError:
 
 def as_sent(result: Any) -> Any:
     """Returns a tool's result as the model gets it: JSON with aliases and with bytes in Base64, and files."""
-    if isinstance(result, ToolReturn):
-        returned = cast("ToolReturn[Any]", result)
-        return replace(returned, return_value=as_sent(returned.return_value))
+    if _is_return(result):
+        return replace(result, return_value=as_sent(result.return_value))
     try:
         return _as_sent(result)
     except (ValueError, TypeError, RecursionError) as error:
@@ -54,14 +63,63 @@ def _as_sent(value: Any) -> Any:
         return value
     if not _has_file(value):
         return json.loads(_AS_SENT.dump_json(value, by_alias=True))
-    if isinstance(value, Mapping):
-        return {key: _as_sent(each) for key, each in cast("Mapping[Any, Any]", value).items()}
+    if issubclass(class_of(value), dict):
+        return {key: _as_sent(each) for key, each in value.items()}
     return [_as_sent(each) for each in value]
 
 
 def _has_file(value: Any) -> bool:
-    if isinstance(value, Mapping):
-        return any(map(_has_file, cast("Mapping[Any, Any]", value).values()))
-    if isinstance(value, list | tuple):
-        return any(map(_has_file, cast("list[Any]", value)))
+    if issubclass(class_of(value), dict):
+        return any(map(_has_file, value.values()))
+    if issubclass(class_of(value), (list, tuple)):
+        return any(map(_has_file, value))
     return isinstance(value, _FILES)
+
+
+def originals_of(result: Any) -> dict[str, str]:
+    """Returns the stored form of a tool's result and its metadata, for those of the two that JSON would change."""
+    returned = _as_return(result)
+    values = {"return_value": returned.return_value, "metadata": returned.metadata}
+    originals: dict[str, str] = {}
+    for name, value in values.items():
+        with suppress(Exception):  # A model's validators may raise anything.
+            if not _is_json(value):
+                written = Writer(_MEMORY, {}, _may_be_stored).values([value])
+                originals[name] = b64encode(zlib.compress(msgspec.msgpack.encode(written))).decode()
+    return originals
+
+
+def with_originals(result: Any, originals: Mapping[str, str]) -> Any:
+    """Returns a stored result with its original values. One whose class a deploy has changed stays JSON."""
+    returned = _as_return(result)
+    for name, stored in originals.items():
+        with suppress(*UNREADABLE, UserError):
+            written = msgspec.msgpack.decode(zlib.decompress(b64decode(stored)), ext_hook=restored)
+            (value,) = Reader(_MEMORY, {}).values(written)
+            if name == "metadata" or as_sent(value) == returned.return_value:
+                returned = replace(returned, **{name: value})
+    return returned if _is_return(result) else returned.return_value
+
+
+def _as_return(result: Any) -> ToolReturn[Any]:
+    return result if _is_return(result) else ToolReturn(result)
+
+
+def _is_return(result: object) -> TypeGuard[ToolReturn[Any]]:
+    return isinstance(result, ToolReturn)
+
+
+def _is_json(value: Any) -> bool:
+    cls = class_of(value)
+    if cls is dict:
+        return all(type(key) is str and _is_json(each) for key, each in value.items())
+    if cls is list:
+        return all(map(_is_json, value))
+    return math.isfinite(value) if cls is float else cls in (str, int, bool, type(None))
+
+
+def _may_be_stored(value: object) -> bool:
+    """False for a file, which is stored already, and for a model with data that it keeps out of its JSON."""
+    if isinstance(value, BaseModel):
+        return type(value).model_validate(value.model_dump(round_trip=True, by_alias=False), by_name=True) == value
+    return not isinstance(value, _FILES)

@@ -16,7 +16,7 @@ from pydantic_ai.durable_exec import model_error_retry_after, record_durable_uni
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import HoldRun, Rejected
 from actorkit.pydantic_ai.changes import apply_changes
-from actorkit.pydantic_ai.deps import Watch, shared_variables, watching
+from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
 from actorkit.workflow.closures import closure_call, result_encoding
 from actorkit.workflow.execution import Execution, Failed, current_execution
@@ -49,7 +49,7 @@ async def run_step(
 ) -> T:
     """Runs a function as a step of the current run. A replay must make the same ``request``."""
     work = closure_call(name, function, attempts, None)
-    step = this_execution().begin_step(name, digest_of(None), work, result_encoding(returns))
+    step = this_execution().begin_step(name, digest_of(None), work, result_encoding(cast("Any", returns)))
     step.request = request
     return cast("T", await step.future)
 
@@ -114,6 +114,7 @@ class _Operation:
     def __init__(self, body: Callable[[], Awaitable[object]], attempts: int, watches: list[Watch]) -> None:
         self._body = body
         self._attempts = attempts
+        self._execution = this_execution()
         self._watches = watches
         self._wait_s = 0.0
         self.has_run = False
@@ -127,10 +128,10 @@ class _Operation:
         try:
             result = await self._result()
         except Rejected as rejection:
-            if changes := self._changes():
+            if changes := await take_changes(self._execution, self._watches):
                 return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, b"", checked_refusal(rejection)))
             raise
-        changes = self._changes()
+        changes = await take_changes(self._execution, self._watches)
         return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, result)) if changes else result
 
     async def _result(self) -> bytes:
@@ -155,9 +156,6 @@ class _Operation:
             self._wait_s = max(asked_s or 0.0, min(2.0 ** min(attempt.number - 1, 10), _WAIT_MAX_S))
             raise
         return json.dumps(result, ensure_ascii=False, separators=(",", ":")).encode(errors="surrogatepass")
-
-    def _changes(self) -> list[bytes]:
-        return [changes for watch in self._watches if (changes := watch.take_changes())]
 
     def take_back_changes(self, *, outcomes: int = 0) -> None:
         for watch in self._watches:

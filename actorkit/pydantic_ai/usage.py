@@ -1,14 +1,15 @@
-"""Stores the usage that a tool call adds, as when it runs another agent with ``usage=ctx.usage``.
+"""Stores a tool call: its result, and the usage that it adds, as when it runs an agent with ``usage=ctx.usage``.
 
 A replay does not call the tool. Without this the run's usage, and so its limits, would differ on replay.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import replace
-from typing import Any, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 from pydantic_ai import RunUsage
 from pydantic_ai.durable_exec import (
@@ -20,13 +21,17 @@ from pydantic_ai.durable_exec import (
     ToolsetCallToolParams,
 )
 
-from actorkit.pydantic_ai.results import as_sent
+from actorkit.pydantic_ai.results import as_sent, originals_of, with_originals
 
 __all__ = ["ToolCallWithUsage"]
 
 _Params: TypeAlias = ToolsetCallToolParams | DynamicToolsetCallToolParams
 _Operation: TypeAlias = DurableOperation[Any, Any, Any]
 _Result: TypeAlias = tuple[Any, RunUsage | None]
+
+_ORIGINALS: Final = "actorkit_originals"
+"""A key that Pydantic AI ignores, and so release 0.2.0 does too."""
+_WITH_ORIGINALS_MAX_BYTES: Final = 900_000
 
 
 class ToolCallWithUsage(BoundDurableOperation[Any, Any, Any]):
@@ -50,8 +55,6 @@ class ToolCallWithUsage(BoundDurableOperation[Any, Any, Any]):
         ctx, before = copy(params.ctx), copy(params.ctx.usage)
         ctx.usage = copy(before)
         result = await self._operation.handler(replace(params, ctx=ctx))
-        if hasattr(result, "result"):
-            result = replace(result, result=as_sent(result.result))
         return result, None if ctx.usage == before else ctx.usage - before
 
 
@@ -60,8 +63,21 @@ class _Codec(ResultCodec[_Result]):
         self._result = result
 
     def dump(self, value: _Result) -> object:
-        return [self._result.dump(value[0]), JSON_CODEC.dump(RunUsage | None, value[1])]
+        call, added = value
+        originals: dict[str, str] = {}
+        # A call that has failed or was deferred has no result.
+        if hasattr(call, "result"):
+            originals = originals_of(call.result)
+            call = replace(call, result=as_sent(call.result))
+        stored: Any = self._result.dump(call)
+        if originals and len(json.dumps([stored, originals], separators=(",", ":"))) < _WITH_ORIGINALS_MAX_BYTES:
+            stored[_ORIGINALS] = originals
+        return [stored, JSON_CODEC.dump(RunUsage | None, added)]
 
     def load(self, payload: object) -> _Result:
-        result, added = cast("list[object]", payload)
-        return self._result.load(result), JSON_CODEC.load(RunUsage | None, added)
+        stored, added = cast("list[Any]", payload)
+        originals = stored.pop(_ORIGINALS, None)
+        call = self._result.load(stored)
+        if originals:
+            call = replace(call, result=with_originals(call.result, originals))
+        return call, JSON_CODEC.load(RunUsage | None, added)

@@ -9,7 +9,9 @@ from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final
 
 from actorkit.workflow.body_loop import BodyLoop
-from actorkit.workflow.memory import ATOMS, Memory, attributes
+from actorkit.workflow.memory import ATOMS, Memory, attributes, class_of, is_constant
+from actorkit.workflow.outcomes import Request
+from actorkit.workflow.requests import request_of
 
 __all__ = ["Captures", "callers"]
 
@@ -43,8 +45,12 @@ class Captures:
         self._functions: set[int] = set()
         self._add(function, is_subject=False)
 
+    def request(self) -> Request:
+        """Returns what a call of the function asks."""
+        return request_of(self._memory, self.subjects, self.others)
+
     def _add(self, value: Any, *, is_subject: bool) -> None:
-        cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+        cls = class_of(value)
         if cls not in (partial, MethodType, FunctionType):
             if issubclass(cls, ATOMS) or self._memory.contents(value) is not None:
                 (self.subjects if is_subject else self.others).append(value)
@@ -59,14 +65,14 @@ class Captures:
 
     def _add_arguments(self, values: Iterable[object]) -> None:
         for value in values:
-            self._add(value, is_subject=_is_constant(value))
+            self._add(value, is_subject=is_constant(value))
 
     def _add_function(self, function: FunctionType) -> None:
         code = function.__code__
         enclosing = [each for each in self._running if _encloses(each, code)]
         helpers = [each for each in enclosing if each is not self._workflow]
         for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
-            self._add(value, is_subject=bool(enclosing) and _is_constant(value))
+            self._add(value, is_subject=bool(enclosing) and is_constant(value))
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             is_local = any(name not in each.co_freevars for each in enclosing)
             if not is_local and self._memory.is_shared(cell):
@@ -74,7 +80,7 @@ class Captures:
             # A helper's mutable argument, such as ``self``, may belong to any caller.
             is_argument = any(name in each.co_varnames[: each.co_argcount + each.co_kwonlyargcount] for each in helpers)
             for value in attributes(cell).values():
-                is_subject = is_local and (not is_argument or _is_constant(value))
+                is_subject = is_local and (not is_argument or is_constant(value))
                 self._add(value, is_subject=is_subject)
                 if is_subject:
                     self.variables.append((name, cell))
@@ -82,7 +88,3 @@ class Captures:
 
 def _encloses(outer: CodeType, inner: CodeType) -> bool:
     return inner.co_filename == outer.co_filename and inner.co_qualname.startswith(f"{outer.co_qualname}.<locals>.")
-
-
-def _is_constant(value: object) -> bool:
-    return value is None or type(value).__hash__ not in (None, object.__hash__)

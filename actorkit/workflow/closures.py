@@ -12,6 +12,7 @@ from actorkit.errors import DeclarationError, HoldRun
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.execution import Execution
 from actorkit.workflow.memory import Snapshot
+from actorkit.workflow.requests import VALUES_MAX
 from actorkit.workflow.work import FunctionCall, check_limits
 
 __all__ = ["closure_call", "guarded", "result_encoding"]
@@ -43,7 +44,7 @@ async def guarded(
     execution: Execution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
 ) -> Any:
     """Calls a closure, and raises ``HoldRun`` if it has changed one of these variables of the workflow function."""
-    told, snapshot = execution.told, Snapshot(execution.memory, variables)
+    told, snapshot = execution.told, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
 
     def check() -> None:
         # After another outcome the workflow function has run, and may have made the change itself.

@@ -15,18 +15,33 @@ from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cached_property, lru_cache
+from itertools import islice
 from pathlib import PurePath
 from types import CellType, FunctionType, MemberDescriptorType, ModuleType, NoneType, SimpleNamespace
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-__all__ = ["ATOMS", "Contents", "Memory", "Place", "Snapshot", "attributes", "is_same", "overwrite"]
+__all__ = [
+    "ATOMS",
+    "Contents",
+    "Memory",
+    "Place",
+    "Snapshot",
+    "all_contents",
+    "attributes",
+    "class_of",
+    "is_constant",
+    "is_same",
+    "overwrite",
+]
 
 Contents: TypeAlias = list[Any] | set[Any] | dict[Any, Any]
 """A shallow copy of a sequence, of a set, or of the items of a dict or the attributes of a record."""
 
 ATOMS: Final = (str, int, float, bytes, NoneType, Decimal, date, time, timedelta, UUID, enum.Enum, PurePath)
 _COMMON: Final = frozenset({str, int, float, bool, bytes, NoneType})
+_SEQUENCES: Final = (list, tuple, deque, bytearray)
+_COLLECTIONS: Final = (*_SEQUENCES, dict, set, frozenset)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__", "__attrs_attrs__")
 _SHARED_DEPTH: Final = 3
 """Attributes that are followed from a global variable, as in ``main.app.state.cache``."""
@@ -63,7 +78,7 @@ class Memory:
             return _is_own(attributes(value).get("__name__", ""), self._package)
         return not issubclass(type(value), (type, FunctionType))
 
-    def is_object(self, cls: type[Any]) -> bool:
+    def is_object(self, cls: Any) -> bool:
         """True for a class whose instances are nothing but their attributes: a record, or a class of the program."""
         return _is_record(cls) or _is_own(cls.__module__, self._package)
 
@@ -72,24 +87,17 @@ class Memory:
 
         ``objects`` adds the instances of all the program's own classes, with their private attributes.
         """
-        cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+        cls = class_of(value)
         if cls in _COMMON or issubclass(cls, (*ATOMS, type)):
             return None
-        contents: Contents
-        if issubclass(cls, dict):
-            contents = dict(value)
-        elif issubclass(cls, (list, tuple, deque, bytearray)):
-            contents = list(value)
-        elif issubclass(cls, (set, frozenset)):
-            contents = set(value)
-        elif objects and _is_own(cls.__module__, self._package):
-            contents = attributes(value)
+        if issubclass(cls, _COLLECTIONS) or (objects and _is_own(cls.__module__, self._package)):
+            contents = all_contents(value)
         elif _is_record(cls):
             contents = {name: each for name, each in attributes(value).items() if not name.startswith("_")}
         else:
             return None
         # A constant, such as a tuple, is data wherever it is defined.
-        return None if cls.__hash__ in (None, object.__hash__) and self.is_shared(value) else contents
+        return None if not is_constant(value) and self.is_shared(value) else contents
 
 
 class Place(NamedTuple):
@@ -113,13 +121,21 @@ class Place(NamedTuple):
 class Snapshot:
     """A shallow copy of every collection and record that some variables lead to."""
 
-    def __init__(self, memory: Memory, variables: Iterable[tuple[str, object]], *, objects: bool = False) -> None:
+    def __init__(
+        self,
+        memory: Memory,
+        variables: Iterable[tuple[str, object]],
+        *,
+        objects: bool = False,
+        places_max: int = sys.maxsize,
+    ) -> None:
+        """``objects`` is as for ``Memory.contents``. With ``places_max``, only so many of the nearest objects count."""
         self._memory, self._objects = memory, objects
         self.places: dict[int, Place] = {}
         """The shortest way to each object other than an atom, by its ``id``."""
         self._copies: list[tuple[Place, Contents]] = []
         left = deque(Place(value, None, name) for name, value in variables)
-        while left:
+        while left and len(self.places) < places_max:
             place = left.popleft()
             if issubclass(type(place.value), ATOMS) or self.places.setdefault(id(place.value), place) is not place:
                 continue
@@ -129,7 +145,8 @@ class Snapshot:
             self._copies.append((place, contents))
             if not isinstance(contents, set):
                 parts = contents.items() if isinstance(contents, dict) else enumerate(contents)
-                left += [Place(each, place, key) for key, each in parts if type(each) not in _COMMON]
+                inner = (Place(each, place, key) for key, each in parts if type(each) not in _COMMON)
+                left += islice(inner, places_max)
 
     def _contents(self, value: object) -> Contents | None:
         return attributes(value) if type(value) is CellType else self._memory.contents(value, objects=self._objects)
@@ -153,6 +170,16 @@ class Snapshot:
             overwrite(place.value, now, before)
 
 
+def class_of(value: object) -> Any:
+    """Returns the real class. ``isinstance`` would ask a lazy proxy for its ``__class__``, and so run its code."""
+    return type(value)
+
+
+def is_constant(value: object) -> bool:
+    """True for a value that is hashed by its contents, and so cannot be changed."""
+    return value is None or class_of(value).__hash__ not in (None, object.__hash__)
+
+
 def is_same(one: Any, other: Any) -> bool:
     """True for one and the same object, or for equal atoms."""
     return one is other or (type(one) is type(other) and issubclass(type(one), ATOMS) and bool(one == other))
@@ -168,7 +195,7 @@ def overwrite(target: Any, old: Any, new: Contents) -> None:
         target.update(new)  # pyright: ignore[reportUnknownMemberType, reportCallIssue, reportArgumentType]
     else:
         assert isinstance(new, dict)
-        slots = _slots(type(target))
+        slots = _slots(class_of(target))
         for name in old.keys() - new.keys():
             if name in slots:
                 slots[name].__delete__(target)
@@ -181,13 +208,23 @@ def overwrite(target: Any, old: Any, new: Contents) -> None:
                 vars(target)[name] = value
 
 
+def all_contents(value: Any) -> Contents:
+    """Returns the items of a collection, or else all attributes of the object."""
+    cls = class_of(value)
+    if issubclass(cls, dict):
+        return dict(value)
+    if issubclass(cls, _SEQUENCES):
+        return list(value)
+    return set(value) if issubclass(cls, (set, frozenset)) else attributes(value)
+
+
 def attributes(value: object) -> dict[str, Any]:
     """Returns the attributes that an object holds itself, without running its code. Cached properties are left out."""
-    cls = type(value)
+    cls = class_of(value)
     found: dict[str, Any] = {}
     if cls is CellType:
         with suppress(ValueError):
-            found["cell_contents"] = value.cell_contents  # type: ignore[attr-defined]
+            found["cell_contents"] = cast("CellType", value).cell_contents
         return found
     with suppress(AttributeError, TypeError, RuntimeError):
         found.update(object.__getattribute__(value, "__dict__"))

@@ -23,10 +23,10 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from actorkit.workflow.memory import Memory
+from actorkit.workflow.memory import Memory, class_of
 from actorkit.workflow.outcomes import Request, StepOutcome
 
-__all__ = ["Matcher", "fingerprint", "request_of"]
+__all__ = ["VALUES_MAX", "Matcher", "fingerprint", "request_of"]
 
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
@@ -35,23 +35,31 @@ _GENERATED: Final = re.compile(
 )
 _EPOCH_MIN_S: Final = 1e9
 _DEPTH_MAX: Final = 50
-_VALUES_MAX: Final = 100_000
+VALUES_MAX: Final = 1_000
+"""A variable that holds more values is not compared. Each step of a loop over it would read all of them."""
 
 
-def request_of(memory: Memory, subjects: Iterable[object], others: object = None) -> Request:
-    """Returns the request for values that a replay must not replace, and for ``others`` that it may."""
+def request_of(
+    memory: Memory, subjects: Iterable[object], others: Iterable[object] = (), *, values_max: int = VALUES_MAX
+) -> Request:
+    """Returns the request for values that a replay must not replace, and for ``others`` that it may.
+
+    ``values_max`` applies to each subject.
+    """
     subjects = list(subjects)
-    exact = fingerprint(memory, [subjects, others], exact=True)
-    return Request(tuple(fingerprint(memory, each) for each in subjects), exact)
+    exact = [fingerprint(memory, each, exact=True, values_max=values_max) for each in subjects]
+    exact += [fingerprint(memory, each, exact=True) for each in others]
+    digests = tuple(fingerprint(memory, each, values_max=values_max) for each in subjects)
+    return Request(digests, blake2b(b"".join(exact), digest_size=8).digest())
 
 
-def fingerprint(memory: Memory, value: object, *, exact: bool = False) -> bytes:
+def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_max: int = VALUES_MAX) -> bytes:
     """Returns a digest of the data in any value, which is the same in every process and on every version of Python.
 
     Unless ``exact``, all timestamps, durations, UUIDs and measured floats are alike, also within text.
     """
     try:
-        plain = _Reducer(memory, exact).plain(value, ())
+        plain = _Reducer(memory, exact, values_max).plain(value, ())
     except OverflowError:
         plain = None
     return blake2b(json.dumps(plain).encode(), digest_size=8).digest()
@@ -60,10 +68,10 @@ def fingerprint(memory: Memory, value: object, *, exact: bool = False) -> bytes:
 class _Reducer:
     """Turns a value into JSON. Raises ``OverflowError`` if it is too large to compare."""
 
-    def __init__(self, memory: Memory, exact: bool) -> None:
+    def __init__(self, memory: Memory, exact: bool, values_max: int) -> None:
         self._memory = memory
         self._exact = exact
-        self._left = _VALUES_MAX
+        self._left = values_max
 
     def plain(self, value: Any, within: tuple[int, ...]) -> object:
         self._left -= 1
@@ -74,6 +82,8 @@ class _Reducer:
         contents = self._memory.contents(value)
         if contents is None:
             return self._atom(value)
+        if len(contents) > self._left:
+            raise OverflowError
         within += (id(value),)
         if isinstance(contents, list):
             return [self.plain(each, within) for each in contents]
@@ -87,7 +97,7 @@ class _Reducer:
         return sorted([self.plain(each, within) for each in parts], key=json.dumps)
 
     def _atom(self, value: Any) -> object:
-        cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+        cls = class_of(value)
         if issubclass(cls, enum.Enum):
             return self._atom(value.value) or value.name
         if issubclass(cls, (str, PurePath)):
@@ -108,7 +118,7 @@ class _Reducer:
 
 
 def _is_usual(value: Any, default: object) -> bool:
-    cls: type[Any] = type(value)  # pyright: ignore[reportUnknownVariableType]
+    cls = class_of(value)
     if cls in (list, tuple, dict, set):
         return not value
     return value is default or (cls is type(default) and cls in (str, int, float, Decimal) and value == default)
@@ -151,7 +161,7 @@ class Matcher:
             return None
         earlier = self._asked.get((outcome.name, stored.exact)) or self._stored.get((outcome.name, asked.exact))
         if earlier is not None:
-            return f"{earlier} is called with other arguments than the first time: it has changed places with {outcome.key}"
+            return f"{earlier} is called with other arguments than the first time, and has swapped with {outcome.key}"
         self._asked.setdefault((outcome.name, asked.exact), outcome.key)
         self._stored.setdefault((outcome.name, stored.exact), outcome.key)
         return None

@@ -24,7 +24,6 @@ from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import closure_call, guarded, result_encoding
 from actorkit.workflow.execution import Again, Execution, current_execution
 from actorkit.workflow.parts import checked_channel, encode_part
-from actorkit.workflow.requests import request_of
 from actorkit.workflow.scope import publisher
 from actorkit.workflow.work import Wait
 
@@ -179,7 +178,7 @@ class Run:
         work = closure_call(name, function, attempts, timeout_s)
         step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
         if about is None:
-            step.request = request_of(execution.memory, captures.subjects, captures.others)
+            step.request = captures.request()
         else:
             step.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await step.future)

@@ -17,7 +17,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
 from pydantic_ai import Agent, BinaryContent, ModelResponse, ModelRetry, RunContext, TextPart, ToolCallPart, ToolReturn
 from pydantic_ai.capabilities import AbstractCapability, durable_operation
 from pydantic_ai.models.function import FunctionModel
@@ -111,13 +111,16 @@ async def test_another_prompt_holds_the_run(replay, before, after):
     assert "request#1 is called with other" in await replay(asking(agent, *before), asking(agent, *after))
 
 
-@pytest.mark.parametrize("option", ["deps", "instructions"])
+@pytest.mark.parametrize("option", ["deps", "instructions", "metadata"])
 async def test_requests_that_differ_only_beside_the_prompt_cannot_change_places(replay, option):
     agent = agent_of(model())
 
+    def value(ticket):
+        return {"ticket": ticket} if option == "metadata" else ticket
+
     def in_order(tickets):
         async def body():
-            return [(await agent.run("Summarize.", **{option: each})).output for each in tickets]
+            return [(await agent.run("Summarize.", **{option: value(each)})).output for each in tickets]
 
         return body
 
@@ -219,14 +222,14 @@ class Cart:
     lock: Any = field(default_factory=threading.Lock, repr=False)
 
 
-def calling(tool, times=1, deps=Cart):
+def calling(tool, times=1, deps=Cart, capabilities=()):
     """A function whose agent calls the tool that often at once, and which returns the ``deps`` as text."""
 
     async def respond(messages, info):
         calls = [ToolCallPart(tool.__name__, {}, f"call-{n}") for n in range(times)]
         return ModelResponse(calls if len(messages) == 1 else [TextPart("done")])
 
-    agent = agent_of(FunctionModel(respond), tools=[tool], attempts=2)
+    agent = agent_of(FunctionModel(respond), *capabilities, tools=[tool], attempts=2)
 
     async def body():
         cart = deps()
@@ -274,6 +277,29 @@ async def connects(ctx: RunContext[Cart]) -> None:
 async def test_a_replay_has_the_changes_that_tools_have_made(replay, tool, times):
     body = calling(tool, times)
     assert await replay(body) == await body()
+
+
+class Logging(AbstractCapability[Cart]):
+    async def after_tool_execute(self, ctx, *, call, tool_def, args, result):
+        ctx.deps.total += 1
+        ctx.deps.items.append("hook")
+        return result
+
+
+@pytest.mark.parametrize("pause_s", [0, 1])
+async def test_hooks_and_parallel_tools_may_change_the_same_values(replay, pause_s):
+    async def logs(ctx: RunContext[Cart]) -> None:
+        if pause_s:
+            await asyncio.sleep(int(ctx.tool_call_id[-1]) // 2)
+        ctx.deps.total += 1
+        ctx.deps.items.append(ctx.tool_call_id)
+
+    async def body():
+        effects.append(await calling(logs, 5, capabilities=[Logging()])())
+
+    await replay(body)
+    assert effects[0] == effects[1]
+    assert "total=10" in effects[0]
 
 
 async def test_the_changes_of_a_failed_attempt_are_taken_back(replay):
@@ -332,10 +358,16 @@ async def test_a_tool_can_hold_the_run(replay):
     assert "the key is revoked" in await replay(calling(revoked))
 
 
+def parts_of(value):
+    if isinstance(value, Cart):
+        return sorted(vars(value).items())
+    return enumerate(value) if isinstance(value, list) else value.items()
+
+
 def reachable(value, found):
     if isinstance(value, list | dict | Cart) and all(value is not each for each in found):
         found.append(value)
-        for each in value if isinstance(value, list) else (value if isinstance(value, dict) else vars(value)).values():
+        for _, each in parts_of(value):
             reachable(each, found)
     return found
 
@@ -344,8 +376,7 @@ def shape(cart):
     """The contents of every object, with the objects in them as numbers."""
     found = reachable(cart, [])
     numbers = {id(each): f"#{n}" for n, each in enumerate(found)}
-    parts = [enumerate(x) if isinstance(x, list) else (x if isinstance(x, dict) else vars(x)).items() for x in found]
-    return [[(key, numbers.get(id(each), each)) for key, each in some] for some in parts]
+    return [[(key, numbers.get(id(each), each)) for key, each in parts_of(some)] for some in found]
 
 
 @settings(max_examples=100, deadline=None)
@@ -359,16 +390,16 @@ def test_stored_changes_give_the_same_objects_whatever_moves_or_is_shared(steps)
             found = reachable(live, [])
             target, values = found[where % len(found)], [what, str(what), [], {}, *found]
             value, key = values[what % len(values)], "abc"[how % 3]
+            items = vars(target) if isinstance(target, Cart) else target
             if isinstance(target, list):
                 target[how % 3 : how % 4] = [value] * (how % 2)
-            elif (items := target if isinstance(target, dict) else vars(target)) is not None and how % 2:
+            elif how % 2:
                 items[key] = value
             else:
                 items.pop(key, None)
         if changes := stored_changes(memory, snapshot):
             apply_changes(memory, {"deps": replica}, changes)
-        assert [sorted(each, key=str) for each in shape(replica)[:1]] == [sorted(shape(live)[0], key=str)]
-        assert shape(replica)[1:] == shape(live)[1:]
+        assert shape(replica) == shape(live)
 
 
 # ------------------------------------------------------------------------------------------------ results and streams
@@ -405,6 +436,45 @@ async def test_the_model_gets_the_same_tool_results_as_outside_of_a_workflow(rep
     outside = str(await body())
     assert await replay(body) == outside
     assert outside.count("totalDue") == 4
+
+
+class Login(BaseModel):
+    user: str
+    password: str = Field("", exclude=True)
+
+
+@pytest.mark.parametrize(
+    ("result", "seen"),
+    [
+        (INVOICE, (INVOICE, None)),
+        (ToolReturn([INVOICE], metadata={1: (Size.LARGE,)}), ([INVOICE], {1: (Size.LARGE,)})),
+        (Login(user="ann", password="secret"), ({"user": "ann"}, None)),
+    ],
+)
+async def test_workflow_code_gets_a_tool_result_with_its_class_unless_that_would_store_more(replay, result, seen):
+    async def get() -> Any:
+        return result
+
+    agent = agent_of(model(("get",)), tools=[get])
+
+    async def body():
+        (part,) = (await agent.run("hi")).all_messages()[2].parts
+        return part.content, part.metadata
+
+    assert await replay(body) == str(seen)
+
+
+async def test_a_deploy_may_add_a_field_to_a_class_that_a_tool_has_put_into_deps_or_returned(replay, monkeypatch):
+    async def adds(ctx: RunContext[Cart]) -> Quota:
+        ctx.deps.items.append(Quota(tokensLeft=1))
+        return Quota(tokensLeft=1)
+
+    async def after():
+        monkeypatch.setitem(globals(), "Quota", create_model("Quota", __base__=Quota, tags=(list[str], [])))
+        return await body()
+
+    body = calling(adds)
+    assert "items=[Quota(left=1, tags=[])]" in await replay(body, after)
 
 
 class Quota(BaseModel):

@@ -11,7 +11,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from actorkit import Run, publish, step_key, workflow
+from actorkit import Run, publish, step, step_key, workflow
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.requests import fingerprint
@@ -45,6 +45,7 @@ def across_a_deploy(actor_system):
                 return status.why or await run.result()
             deployed["data"] = data
             await run.signal(Approval())
+        raise AssertionError("The run still waits.")
 
     return across_a_deploy
 
@@ -66,6 +67,17 @@ async def with_partial(run, tickets):
     return [await run.step("echo", partial(echo, each)) for each in tickets]
 
 
+async def with_a_local_step(run, tickets):
+    async def one(ticket):
+        @step(name="echo")
+        async def local() -> str:
+            return str(ticket)
+
+        return await local()
+
+    return [await one(each) for each in tickets]
+
+
 async def from_a_factory(run, tickets):
     return [await run.step("echo", echoing(each)) for each in tickets]
 
@@ -79,7 +91,7 @@ class Ticket:
     title: str
 
 
-@pytest.mark.parametrize("body", [in_a_loop, with_defaults, with_partial, from_a_factory])
+@pytest.mark.parametrize("body", [in_a_loop, with_defaults, with_partial, with_a_local_step, from_a_factory])
 @pytest.mark.parametrize("tickets", [["a", "b"], [uuid.UUID(int=1), uuid.UUID(int=2)], [Ticket("a"), Ticket("b")]])
 async def test_closures_that_have_changed_places_hold_the_run(across_a_deploy, body, tickets):
     assert "echo#1 is called with other arguments" in await across_a_deploy(body, tickets, tickets[::-1])
