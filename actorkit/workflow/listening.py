@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from actorkit.errors import CallError, JournalError
+from actorkit.errors import CallError, JournalError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import Call
@@ -33,6 +33,8 @@ _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
 """The longest wait for new parts before the listener asks again."""
 _AGAIN_S: Final = 0.1
+_NO_RUN: Final = "none"
+"""The life of a run that has not started, or that retention has removed."""
 
 
 class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -88,7 +90,7 @@ class Listening:
         """Yields the parts of a channel from that position on until the run has ended. Waits for the run to start.
 
         Only a part can make the reader drop others. So if parts are withdrawn and no new ones come, the last remaining
-        part is delivered again, or a placeholder if there is none.
+        part is delivered again, or a placeholder if there is none. Raises ``Rejected`` if the run is removed meanwhile.
         """
         stream, cursor, life, held = str(pid), Cursor(start.offset, start.confirmed), start.life, start.offset
         empty: str | bytes = ""
@@ -96,9 +98,11 @@ class Listening:
         while True:
             asked = cursor.offset
             told, first, parts = await self._next(stream, channel, cursor, life)
-            if told.ended and not life and not told.parts:
+            if told.life == _NO_RUN and life not in ("", _NO_RUN):
+                raise Rejected(f"The rest of the parts of run {pid} cannot be read, because the run has been removed.")
+            if not life and (told.ended or told.life == _NO_RUN):
                 # A bare offset beyond the end does not prove that the reader has any parts.
-                return
+                held = 0
             life = told.life
             for offset, data in enumerate(parts, first):
                 held = offset + 1
@@ -212,7 +216,7 @@ class Listening:
         cuts = [cut for cut in situation.cuts if cut.channel == channel]
         has_ended = bool(situation.began_at) and situation.is_over
         tail = None if has_ended else self.source.tail(stream, channel)
-        life, offset = _life(cuts, tail), asked.offset
+        life, offset = _life(cuts, tail) if situation.began_at else _NO_RUN, asked.offset
         if asked.life != life or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another drive.
             offset = min(offset, published, offset if asked.confirmed < 0 else asked.confirmed)

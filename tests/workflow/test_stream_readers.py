@@ -2,11 +2,12 @@
 
 import asyncio
 import pickle
+from datetime import timedelta
 
 import msgspec
 import pytest
 
-from actorkit import Part, Run, publish, step, workflow
+from actorkit import Part, Rejected, Run, publish, step, workflow
 from actorkit.workflow import parts
 from tests.workflow.kit import Approval, reaches, restarted, slow
 
@@ -103,6 +104,22 @@ async def test_a_token_detects_a_retry_and_repeats_nothing_without_one(actor_sys
     assert rest == [(0, "x"), (1, "y")]
     assert await received(run, after=rest[0].resume_token) == await received(run, after="0") == [(1, "y")]
     assert await received(run, after=rest[1].resume_token) == await received(run, after=10**30) == []
+
+
+async def test_a_reader_is_told_that_its_run_was_removed(actor_system):
+    @workflow(name="readers-brief", keep=timedelta(hours=1))
+    async def brief(run: Run) -> None:
+        run.publish("a")
+
+    run = (await actor_system()).get(brief, "r")
+    early = asyncio.create_task(received(run, after=5))
+    await asyncio.sleep(30)
+    await run()
+    [part] = await received(run)
+    assert await early == [part]
+    await asyncio.sleep(3 * 24 * 3600)
+    with pytest.raises(Rejected, match=r"readers-brief/r .* removed"):
+        await received(run, after=part.resume_token)
 
 
 @pytest.mark.parametrize("after", ["abc", "1-2-0_", "1-1-a\nb", "9" * 5000, "٣", None])
