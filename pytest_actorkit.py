@@ -149,7 +149,9 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if runner is None or not inspect.iscoroutinefunction(function):
         return None
     __tracebackhide__ = True
-    names = inspect.signature(function).parameters
+    from actorkit._util.introspection import signature_of
+
+    names = signature_of(function).parameters
     runner.run(function(**{name: value for name, value in pyfuncitem.funcargs.items() if name in names}))
     return True
 
