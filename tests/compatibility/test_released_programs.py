@@ -1,4 +1,7 @@
-"""The programs in the docs of 5eb834a run unchanged. ``programs/`` holds them, and a golden file of that release."""
+"""The programs in the docs of earlier releases run unchanged.
+
+``programs/`` holds those of 5eb834a, and a golden file of that release. Those of e6edec2 are read from its manual.
+"""
 
 import asyncio
 import json
@@ -17,6 +20,8 @@ import actorkit
 from actorkit.cli.main import main
 from tests.capacity_service.service import serving, settings
 from tests.cli.processes import ACTORKIT, PROJECT, finished, started
+from tests.compatibility.history import unpack_release
+from tests.docs.pages import DOCS, RUN, follow
 
 PROGRAMS = Path(__file__).parent / "programs"
 
@@ -73,6 +78,24 @@ async def test_the_singleton_of_the_operations_page_sweeps(actor_system):
         await asyncio.sleep(1.05)
         assert 9 <= await system.singleton(program["Janitor"]).count() <= 10
         await system.stop()
+
+
+def code_of(page):
+    return re.findall(r"^```(?:python|sh|text)\n.*?^```$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_reader_can_follow_the_manual_of_e6edec2(tmp_path):
+    manual = unpack_release("e6edec2", tmp_path / "e6edec2") / "docs"
+    pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]
+    assert len(pages) > 20
+    for page in pages:
+        current = DOCS / page.relative_to(manual)
+        # tests/docs follows the present pages, which may still have all of that code.
+        if not current.exists() or not {*code_of(page)} <= {*code_of(current)}:
+            (directory := tmp_path / "-".join(page.relative_to(manual).parts)).mkdir()
+            follow(page.read_text(encoding="utf-8"), directory)
 
 
 def test_the_version_is_shown():
