@@ -11,7 +11,7 @@ from actorkit.errors import PendingCallMismatch
 from actorkit.journal.protocols import KeptStore, Row, Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.messages import BUILT_IN_COMMANDS
+from actorkit.persistence.messages import BUILT_IN_COMMANDS, POSTED
 from actorkit.persistence.records import StoredCall, decode_stored_call
 
 __all__ = ["check_pending", "commands_digest"]
@@ -19,8 +19,6 @@ __all__ = ["check_pending", "commands_digest"]
 _PAGE_ROWS: Final = 500
 _DUE_MAX: Final = 100_000
 _END_OF_TIME_US: Final = 1 << 62
-_INBOX: Final = "inbox/"
-"""The prefix of the sender of a posted command. One that does not fit is dead-lettered, so it stops no start."""
 
 _NO_COMMAND: Final = (
     "If the method was renamed, keep the stored name: @command(name={name!r}). If it was removed, keep a command of "
@@ -48,7 +46,8 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
             # A newer version of actorkit may have written it. The relay logs it when it is due.
             continue
         entity_type = declared.get(call.target.partition("/")[0])
-        if entity_type is None or sender.startswith(_INBOX):
+        # A posted command that does not fit is dead-lettered, so it stops no start.
+        if entity_type is None or sender.startswith(POSTED):
             continue
         if (problem := _problem(entity_type, call)) is not None:
             command = entity_type.name, call.handler

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from copy import copy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID
 
 import msgspec
@@ -27,16 +28,16 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 def flattened(value: Any) -> tuple[Any, Any]:
     """Returns the value to store, and its shape or ``None``. Values of other classes are left to the encoder."""
-    cls: Any = UUID if isinstance(value, UUID) else value.__class__
+    cls: Any = UUID if issubclass(value.__class__, UUID) else value.__class__
     if cls not in _SHAPED:
         return value, None
     if cls.__name__ in _SINGLE:
         # MessagePack has a type for a datetime in UTC, and older releases read that type.
         is_native = cls is datetime and value.utcoffset() == timedelta()
         return value if is_native else msgspec.to_builtins(value), cls.__name__
-    plain: Any = dict(value) if cls is dict else list(value)
+    plain: Any = value.copy() if cls is dict else [*value]
     shape: list[Any] = [cls.__name__]
-    elements: Iterable[tuple[Any, Any]] = value.items() if cls is dict else enumerate(plain)
+    elements: Iterable[tuple[Any, Any]] = value.items() if cls is dict else enumerate(cast("Iterable[Any]", value))
     for key, element in elements:
         if element.__class__ not in _PLAIN:
             plain[key], inner = flattened(element)
@@ -53,11 +54,11 @@ def reshaped(plain: Any, shape: Any) -> Any:
         cls = _COLLECTIONS.get(shape[0])
         if cls is None or plain.__class__ is not (dict if cls is dict else list):
             return plain
-        value = plain.copy()
+        value = copy(plain)
         for key, inner in zip(shape[1::2], shape[2::2], strict=False):
             # JSON turns the keys of a map into text.
-            place = str(key) if cls is dict and key.__class__ is int and key not in value else key
+            place: Any = str(key) if cls is dict and key.__class__ is int and key not in value else key
             with suppress(LookupError, TypeError):
                 value[place] = reshaped(value[place], inner)
-        return value if cls is plain.__class__ else cls(value)
+        return cast("object", value if cls is plain.__class__ else cls(value))
     return plain

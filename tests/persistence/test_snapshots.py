@@ -59,7 +59,8 @@ async def test_a_state_with_a_defaultdict_works_for_ever_without_snapshots(nodes
     assert await journal.inner.load_snapshots("tests.words/a") == []
     before, after = said(lines, "entity.no_snapshot")
     assert before.startswith("Words: counts is defaultdict("), "once for each process, not for each entity"
-    assert after.endswith("read back as {'x': 1001, 'a': 1000}")
+    assert "read back as {'x': 1001, 'a': 1000}. " in after
+    assert after.endswith("convert the defaultdict to a plain dict")
 
 
 class Seen(Event, name="tests.seen"):
