@@ -64,7 +64,8 @@ class _Tickets:
         """Waits for the grant. False: a rewind has voided the ticket."""
         if id not in self.expected:
             return True
-        future = self._waiting[id] = self._execution.loop.create_future()
+        future: asyncio.Future[bool] = self._execution.loop.create_future()
+        self._waiting[id] = future
         try:
             self._listen()
             return await future
@@ -118,7 +119,7 @@ class Permit:
         self._outer: tuple[object, ...] = ()
         self._entering: Step[Any] | None = None
         self._context: Context | None = None
-        """The context of the block, from its first grant on."""
+        """The context around the block, from its first grant on."""
         self._renewal: asyncio.Task[Any] | None = None
         """The task that waits for a new permit after a rewind."""
         tickets = execution.attached.get(self._gate)
@@ -142,6 +143,7 @@ class Permit:
                 self._execution.loop.clean_up(self._leave_later())
             raise
         self._context = copy_context()
+        self._context.run(scopes.set, self._outer)
 
     async def _acquire(self) -> None:
         pause_s = _FULL_FIRST_S
@@ -174,8 +176,7 @@ class Permit:
 
     async def _acquire_again(self) -> None:
         if self in self._tickets.open:
-            # The request waits for the permits of outer blocks, so limits are acquired in their usual order.
-            scopes.set(self._outer)
+            # In the outer blocks' scopes, the request waits for their permits. So limits keep their usual order.
             self._renewal = asyncio.current_task()
             await self._acquire()
             self._execution.suspended.discard(self)
@@ -201,9 +202,15 @@ class Permit:
     def _close(self) -> bool:
         """End the block. False: the run is only leaving memory, and keeps its ticket."""
         if self._execution.is_closed or current_execution() is not self._execution:
+            self._forget()
             return False
         scopes.set(self._outer)
         return True
+
+    def _forget(self) -> None:
+        """Drops the references that lead back to this permit, so that no garbage collection is needed."""
+        self._tickets.open.pop(self, None)
+        self._entering = self._renewal = None
 
     def _open_steps(self) -> list[Step[Any]]:
         """The steps that were started in the block and have not stopped. They may still use the resource."""
@@ -226,10 +233,10 @@ class Permit:
 
     def _leave(self) -> Step[Any]:
         assert self._id is not None
-        del self._tickets.open[self]
         self._execution.suspended.discard(self)
         if self._renewal is not None:
             self._renewal.cancel()
+        self._forget()
         has_permit = self._id not in self._tickets.expected
         self._tickets.expected.discard(self._id)
         # The history so far is stored first. Otherwise a replay would request the returned ticket again.

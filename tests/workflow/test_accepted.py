@@ -348,11 +348,11 @@ async def test_a_run_that_returns_without_waiting_for_a_signal_logs_that(actor_s
 
 @workflow(name="accepted-batches")
 async def batches(run: Run, taken: list[str]) -> list[str]:
-    for _ in range(7):
+    while "last" not in taken:
         taken.append((await run.wait(Approval)).by)
-        if taken[-1] == "last":
-            return taken
-    run.again(batches, taken)
+        if len(taken) % 7 == 0:
+            run.again(batches, taken)
+    return taken
 
 
 async def test_signals_that_race_with_again_are_all_received_in_order(actor_system):
