@@ -29,7 +29,7 @@ UNWRITABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
 UNREADABLE: Final = (LookupError, TypeError, ValueError)
 
 _COLLECTIONS: Final = (list, deque, bytearray, set, dict, defaultdict, OrderedDict, Counter, SimpleNamespace)
-_FACTORIES: Final = (list, set, dict, int, float, str)
+_FACTORIES: Final[tuple[Any, ...]] = (list, set, dict, int, float, str)
 """Those of a ``defaultdict``. The index is stored."""
 
 
@@ -173,7 +173,7 @@ class Reader:
         return made
 
 
-def _empty(cls: Any, option: Any) -> object:
+def _empty(cls: Any, option: int | None) -> object:
     if msgspec.Struct in cls.__mro__:
         return None  # It cannot be made without its fields.
     if option is not None:
