@@ -15,6 +15,7 @@ import structlog
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.threads import StepThreads
 
 __all__ = [
@@ -254,6 +255,10 @@ class Dependencies:
                 if holder.task.cancelling():
                     raise
                 raise RuntimeError(f"The dependency {dependency.name} raised CancelledError.") from error
+            except ConfigurationError as error:
+                # Such as a wrong URL. From a step itself the class may only mean that something is not open yet.
+                mark_permanent(error)
+                raise
             self._holders[dependency] = self._holders.pop(dependency)
             holder.opened.set_result(value)
             await holder.closing.wait()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, cast
 
 from actorkit.errors import (
-    ConfigurationError,
+    CallError,
     DeclarationError,
     HandlerFailed,
     HoldRun,
+    InvalidId,
     SealedValueInvalid,
     SubjectErased,
     ValueTooLarge,
@@ -20,7 +21,7 @@ __all__ = ["KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
 """How the reason begins for which such a run is held. A node that acquires the run's shard does not retry it."""
 
-_PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, ConfigurationError)
+_PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, InvalidId)
 # Only the text of a handler's failure travels between nodes.
 _PERMANENT_IN_HANDLER: Final = re.compile(r"\w+ failed \(ValueTooLarge: |its reply cannot be encoded: ")
 _MARK: Final = "_actorkit_is_permanent"
@@ -28,7 +29,7 @@ _CAUSES_MAX: Final = 1_000
 
 
 def mark_permanent(error: BaseException) -> None:
-    """Marks an error of a built-in class, such as the ``TypeError`` for a part that is too large."""
+    """Marks an error whose class does not say so, such as the ``TypeError`` for a part that is too large."""
     setattr(error, _MARK, True)
 
 
@@ -38,11 +39,13 @@ def permanent_cause(error: BaseException) -> BaseException | None:
     for each in errors:
         if isinstance(each, _PERMANENT) or _MARK in vars(each):
             return each
-        if isinstance(each, HandlerFailed):
-            # Any other failure of a handler may pass when the entity's state changes, or its node is upgraded.
-            if _PERMANENT_IN_HANDLER.match(each.why):
+        if isinstance(each, CallError):
+            # Any other failure of a call may pass when the entity's state changes, or its node is upgraded.
+            if isinstance(each, HandlerFailed) and _PERMANENT_IN_HANDLER.match(each.why):
                 return each
         elif len(errors) < _CAUSES_MAX:
-            errors += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-            errors += filter(None, [each.__cause__])
+            if each.__cause__ is not None:
+                errors.append(each.__cause__)
+            if isinstance(each, BaseExceptionGroup):
+                errors += cast("BaseExceptionGroup[BaseException]", each).exceptions
     return None

@@ -58,6 +58,10 @@ async def go_wrong(how):
                 publish(bytes(60_000))
         case "vault down":
             raise VaultError("unreachable")
+        case "not open yet":
+            ActorSystem().get(going_wrong, "other")
+        case "wrong url":
+            await vault.get()
         case "own cause":
             error = OSError("down")
             raise error from error
@@ -73,6 +77,7 @@ INCURABLE = {
     "erased": "SubjectErased: gone",
     "wrapped": "ValueTooLarge: 2 MB",
     "group": "InvalidId: empty",
+    "wrong url": "ConfigurationError",
     "large part": "Split it",
     "bad channel": "cannot name a channel",
     "many parts": "split the step",
@@ -112,7 +117,7 @@ async def test_hold_run_overrides_attempts_and_the_run_can_be_cancelled(actor_sy
     assert effects == ["first", "asks", "not first"]
 
 
-@pytest.mark.parametrize("how", ["vault down", "own cause"])
+@pytest.mark.parametrize("how", ["vault down", "not open yet", "own cause"])
 async def test_other_errors_are_retried(actor_system, how):
     with pytest.raises(StepFailed, match="failed 3 times"):
         await (await actor_system()).get(going_wrong, "r")(how, 3)
@@ -157,7 +162,7 @@ async def test_an_oversized_event_or_reply_holds_the_run_on_any_node(simulated_c
 
 @dependency
 def vault() -> Vault:
-    raise NotImplementedError
+    return Vault("keys.db")
 
 
 @step(name="incurable-seal")
