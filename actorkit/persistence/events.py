@@ -198,6 +198,13 @@ def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
     return register
 
 
+class _EventTooLarge(ValueTooLarge, DeclarationError):
+    """Programs written for 0.2.0 catch an event that is too large as a ``DeclarationError``."""
+
+
+_EventTooLarge.__name__ = ValueTooLarge.__name__
+
+
 class EventCodec:
     """Encodes and decodes the declared events of one entity type; nothing else can come out of it."""
 
@@ -234,7 +241,7 @@ class EventCodec:
         try:
             return encoding.store(event)
         except ValueTooLarge as error:  # its repr may be huge, or too deep to compute
-            raise ValueTooLarge(f"The event {cls.__qualname__} exceeds a limit. {error}") from None
+            raise _EventTooLarge(f"The event {cls.__qualname__} exceeds a limit. {error}") from None
         except TypeError as error:
             raise DeclarationError(
                 f"A value in {repr(event)[:100]} does not match its declared type: {error}"

@@ -173,7 +173,8 @@ class Run:
         """
         execution = self._execution
         captures = Captures(execution.memory, function, callers())
-        if captures.variables:
+        # Runs that an earlier release began go on as they would have there.
+        if captures.variables and execution.rules > 2:
             function = partial(guarded, execution, function, captures.variables)
         work = closure_call(name, function, attempts, timeout_s)
         step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from actorkit import Run, publish, step, step_key, workflow
+from actorkit.workflow import history
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.requests import fingerprint
@@ -157,6 +158,20 @@ async def test_a_closure_that_changes_a_variable_holds_the_run(across_a_deploy, 
         return seen, count, ticket
 
     assert f"has changed the workflow function's variable `{how}`" in await across_a_deploy(body)
+
+
+async def test_a_closure_may_change_a_variable_in_a_run_that_an_earlier_release_began(across_a_deploy, monkeypatch):
+    async def body(run, _):
+        tries = []
+
+        async def count():
+            tries.append(1)
+            return len(tries)
+
+        return await run.step("count", count, returns=int)
+
+    monkeypatch.setattr(history, "RULES", 2)
+    assert await across_a_deploy(body) == "1"
 
 
 async def test_the_workflow_function_may_change_a_variable_while_a_closure_runs(across_a_deploy):
