@@ -33,7 +33,7 @@ class Workflow(Generic[P, R]):
     Attributes:
         function: The workflow function.
         name: The name under which runs are stored.
-        version: The version that new runs get.
+        version: The version of the code.
         keep: How long finished runs are kept, or `None` for ever.
     """
 
@@ -124,7 +124,8 @@ def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep:
             parameters and its result need serializable type annotations.
         name: The name under which runs are stored. Defaults to the function's name.
         version: The version of the code. A run keeps the version that it started with. To change code that open runs
-            may be executing, raise the version and branch on `run.version >= 2`.
+            may be executing, raise the version by one and branch on `run.version >= 2`. New runs get it once every
+            node that owns shards has it.
         keep: How long a run is kept after it has returned or was rejected, and how long the history before a
             `run.again` is kept. The default is for ever, because the id of a removed run is forgotten: starting it
             again runs the workflow again. Choose a time longer than any caller could take to retry.

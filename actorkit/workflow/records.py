@@ -48,7 +48,8 @@ RULES: Final = 3
    the function drops is closed outside of the run.
 2. An awaited child run is cancelled with its parent and compensated with its result. Async generators are closed in
    the run. ``as_completed`` refuses coroutines that have no order.
-3. ``publish`` in the workflow function publishes, as ``Run.publish`` does.
+3. ``publish`` in the workflow function publishes, as ``Run.publish`` does. A closure that changes a variable of the
+   workflow function holds the run.
 """
 PIECE_BYTES: Final = 1 << 19
 _WHY_MAX_CHARS: Final = 10_000

@@ -158,7 +158,8 @@ class RunReference(Generic[P, R]):
         """`signal(value, about=None)` sends a value that the run receives, now or later, with `run.wait(type(value))`.
 
         `about` is the subject of the sender's decision. If the run now waits for a decision about a different value,
-        the signal is rejected. The call also raises `Rejected` if the run has finished.
+        the signal is rejected. The call also raises `Rejected` if the run has finished. If it returns, a task that is
+        waiting for the signal receives it before the run ends.
 
         To make a repeated call take effect once, use `signal.options(idempotency_key=...)`.
         """
@@ -212,7 +213,7 @@ class RunReference(Generic[P, R]):
     @property
     def cancel(self) -> RunCommand[[]]:
         """`cancel()` cancels the run and compensates its steps. It raises `Rejected` if the run has finished or
-        committed.
+        committed. If it returns, the cancellation takes effect, even if the run was about to finish.
 
         A held run stays held, and is cancelled once its code is fixed.
 
@@ -240,7 +241,8 @@ class RunReference(Generic[P, R]):
     async def rewind(self, step: str, *, force: bool = False) -> list[str]:
         """Rewinds a held run to the point before a step, and resumes it.
 
-        The outcomes of that step and all later ones are dropped. Signals among them become pending again.
+        The outcomes of that step and all later ones are dropped. Signals among them become pending again. The run
+        returns its permits, and blocks under a limit that are open at that point wait for new ones.
 
         Args:
             step: A numbered step such as `charge#2`, or a name such as `charge` or `Wallet.hold` for the last step with
@@ -251,7 +253,8 @@ class RunReference(Generic[P, R]):
             The dropped steps.
 
         Raises:
-            Rejected: The run is not held, it has committed after that step, or `force` is needed.
+            Rejected: The run is not held, it has committed after that step, or `force` is needed. A run also
+                needs `force` to relay a run again that retention has removed.
             TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Rewinder):

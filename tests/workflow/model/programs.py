@@ -153,6 +153,10 @@ class Job(msgspec.Struct, frozen=True):
     timing: Timing
 
 
+def _is_cleanup(label):
+    return ".finally" in label or ".close" in label
+
+
 class Interpreter:
     """The workflow function. ``host`` supplies steps, entities, signals and children; everything else is asyncio."""
 
@@ -217,9 +221,10 @@ class Interpreter:
                 if asyncio.current_task() is self._main:
                     host.bug()
             case Garbled(ticks, limited):
-                if asyncio.current_task() is self._main:
+                # A cleanup that depends on a step's result runs even while a defect passes through it.
+                if asyncio.current_task() is self._main and not _is_cleanup(label):
                     await host.garbled(label, self._seconds(label, ticks), limited)
-            case Limited(Wait() as part) if ".finally" in label or ".close" in label:
+            case Limited(Wait() as part) if _is_cleanup(label):
                 # The engine cannot see past a wait whether a defect passes through, and would ask for the permit.
                 await self._execute(part, label)
             case Limited(part):
