@@ -30,7 +30,7 @@ from actorkit.journal.protocols import ANY, Append, Appended, Due, Journal, Lane
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.messages import DELIVERY, delivered
+from actorkit.persistence.messages import DELIVERY, POSTED, delivered
 from actorkit.persistence.records import (
     StoredCall,
     decode_stored_call,
@@ -49,7 +49,6 @@ _log = structlog.get_logger("actorkit.sharding")
 Key: TypeAlias = tuple[str, str, bool]
 """The stream, the name of its reminder or the receiver of its lane, and whether it is a lane."""
 
-_POSTED: Final = "inbox/"
 """The prefix of the sender of a message that came from the inbox."""
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
@@ -290,7 +289,7 @@ class Relay:
             # To be reminded of somebody else's command is to send it then.
             self._append(due, settles=_settlement(due), sends=(Sending(reminder.target, due.calls[0][1]),))
             return
-        if due.lane and due.stream.startswith(_POSTED) and (misfit := self._misfit(due)) is not None:
+        if due.lane and due.stream.startswith(POSTED) and (misfit := self._misfit(due)) is not None:
             # No newer release has sent it, which would be here soon: people have to look at it.
             self._append(due, stream=target, settles=misfit)
             return
