@@ -88,7 +88,7 @@ class SqliteDatabase:
     def _run(self, statement: str, arguments: tuple[object, ...]) -> list[tuple[Any, ...]]:
         try:
             uri = f"{self.path.as_uri()}?mode=rw"
-            with closing(sqlite3.connect(uri, _BUSY_MAX_S, isolation_level=None, uri=True)) as db:
+            with closing(sqlite3.connect(uri, timeout=_BUSY_MAX_S, isolation_level=None, uri=True)) as db:
                 db.execute("PRAGMA secure_delete = ON")
                 db.execute("PRAGMA synchronous = EXTRA")
                 return db.execute(statement, arguments).fetchall()
