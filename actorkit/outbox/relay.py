@@ -49,7 +49,6 @@ _log = structlog.get_logger("actorkit.sharding")
 Key: TypeAlias = tuple[str, str, bool]
 """The stream, the name of its reminder or the receiver of its lane, and whether it is a lane."""
 
-"""The prefix of the sender of a message that came from the inbox."""
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
 _PAGE_BYTES: Final = 1 << 15
