@@ -167,32 +167,34 @@ _namesakes = _Namesakes()
 
 
 _NOW = _Guarded(datetime.datetime, "datetime", ("now", "utcnow"), Reach.CLOCK)
+_TODAY = _Guarded(datetime.date, "date", ("today",) if sys.version_info >= (3, 15) else (), Reach.CLOCK)
+"""Before Python 3.15 it calls ``time.time``, which has a guard."""
 
 
-def _replace_in_datetime(methods: dict[str, Any]) -> None:
-    """Changes the dictionary of ``datetime`` directly, since the type refuses to be changed."""
-    gc.get_referents(datetime.datetime.__dict__)[0].update(methods)
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
+def _replace_in_type(cls: type, methods: dict[str, Any]) -> None:
+    """Changes the dictionary of a built-in type directly, since the type refuses to be changed."""
+    gc.get_referents(cls.__dict__)[0].update(methods)
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
 
 
 @contextmanager
-def _now_guarded(reached: Reached) -> Generator[None]:
-    if sys.implementation.name != "cpython":
+def _now_guarded(each: _Guarded, reached: Reached) -> Generator[None]:
+    if sys.implementation.name != "cpython" or not each.names:
         yield
         return
-    real = {name: datetime.datetime.__dict__[name] for name in _NOW.names}
+    real = {name: each.holder.__dict__[name] for name in each.names}
 
     def guarded_now(name: str) -> Any:
         def now(cls: Any, *args: Any, **kwargs: Any) -> Any:
             return real[name].__get__(None, cls)(*args, **kwargs)
 
-        return classmethod(_guard(now, f"datetime.{name}", _NOW, reached))
+        return classmethod(_guard(now, _called(each, name), each, reached))
 
-    _replace_in_datetime({name: guarded_now(name) for name in real})
+    _replace_in_type(each.holder, {name: guarded_now(name) for name in real})
     try:
         yield
     finally:
-        _replace_in_datetime(real)
+        _replace_in_type(each.holder, real)
 
 
 @contextmanager
@@ -212,7 +214,7 @@ def guarded(reached: Reached) -> Generator[None]:
                 real = getattr(each.holder, name, None)
                 if real is not None:
                     replace(each.holder, name, real, _called(each, name), each)
-        with _now_guarded(reached):
+        with _now_guarded(_NOW, reached), _now_guarded(_TODAY, reached):
             yield
     finally:
         for holder, name, real in reversed(replaced):
