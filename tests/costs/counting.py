@@ -1,0 +1,90 @@
+"""Counts the Python calls, commits and reads of an operation, on virtual time and a journal in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing import ActorSystems
+from actorkit.testing.forwarding import WRITES
+from tests.costs.scenarios import Scenario, Tally
+
+_NOT_COUNTED = ("asyncio.", "_weakrefset.", "actorkit.testing.", "actorkit.journal.memory.", "tests.costs.counting.")
+"""asyncio and its set of tasks move from Python to C between versions. The rest replaces the loop and the disk."""
+_INLINED = {"<listcomp>", "<dictcomp>", "<setcomp>"}
+"""These are calls only before Python 3.12."""
+_SCHEDULING = {"call_soon", "call_at"}
+"""Each callback that is given to the loop counts as a call, so that extra tasks and timers show."""
+_SETTLE_S = 2.0
+
+
+def counting_journal(operations: Counter[str]) -> MemoryJournal:
+    """Returns a journal that counts its operations. A wrapper would hide the optional ones, such as bulk reads."""
+
+    def counted(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        def operation(*args: Any, **options: Any) -> Any:
+            if sys._getframe(1).f_globals["__name__"] != MemoryJournal.__module__:
+                operations[name] += 1
+            return method(*args, **options)
+
+        return operation
+
+    journal = MemoryJournal()
+    for name, _ in inspect.getmembers(MemoryJournal, inspect.iscoroutinefunction):
+        setattr(journal, name, counted(name, getattr(journal, name)))
+    return journal
+
+
+@contextmanager
+def counted_calls() -> Iterator[Counter[str]]:
+    """Counts calls by function. As in cProfile, resuming a coroutine or a generator is a call."""
+    calls: Counter[str] = Counter()
+
+    def note(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and (name := frame.f_code.co_name) not in _INLINED:
+            module = f"{frame.f_globals.get('__name__')}."
+            if name in _SCHEDULING or not module.startswith(_NOT_COUNTED):
+                calls[module + frame.f_code.co_qualname] += 1
+
+    # Finalizers would run at points that depend on the Python version.
+    gc.collect()
+    gc.disable()
+    sys.setprofile(note)
+    try:
+        yield calls
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+
+
+def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
+    """The calls, commits and reads of one operation on average, each by the name of the function."""
+    systems = ActorSystems()
+    operations: Counter[str] = Counter()
+
+    async def perform() -> dict[str, dict[str, int]]:
+        system = await systems(Tally, journal=counting_journal(operations))
+        for number in range(scenario.warm_ups):
+            await scenario.operation(system, number)
+        await asyncio.sleep(_SETTLE_S)
+        operations.clear()
+        with counted_calls() as calls:
+            for number in range(scenario.warm_ups, scenario.warm_ups + scenario.counted):
+                await scenario.operation(system, number)
+            await asyncio.sleep(_SETTLE_S)  # Work that was put off counts too.
+        return {
+            "calls": calls,
+            "commits": {name: count for name, count in operations.items() if name in WRITES},
+            "reads": {name: count for name, count in operations.items() if name not in WRITES},
+        }
+
+    costs = systems.run(perform())
+    return {kind: {name: count / scenario.counted for name, count in each.items()} for kind, each in costs.items()}

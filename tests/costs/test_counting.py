@@ -1,0 +1,22 @@
+"""The counts show added work exactly."""
+
+from tests.costs.counting import measure
+from tests.costs.scenarios import Scenario, plain_command
+
+
+def extra():
+    return [each for each in range(3)]  # noqa: C416 - a comprehension is no call on any Python
+
+
+def test_an_added_call_commit_and_read_are_each_counted_once():
+    async def wasteful(system, number):
+        await plain_command(system, 2 * number)
+        await plain_command(system, 2 * number + 1)
+        await system.store.read_stream("budgeted-tally/one", after=0, limit=1)
+        extra()
+
+    plain, more = measure(Scenario(plain_command, 2, 4)), measure(Scenario(wasteful, 2, 4))
+    assert (plain["commits"], plain["reads"]) == ({"append": 1}, {})
+    assert (more["commits"], more["reads"]) == ({"append": 2}, {"read_stream": 1})
+    assert {name: count for name, count in more["calls"].items() if ".extra" in name} == {f"{__name__}.extra": 1}
+    assert [each["calls"]["tests.costs.scenarios.Tally.add"] for each in (plain, more)] == [1, 2]
