@@ -13,7 +13,12 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 # The dependency versions to install. An empty file installs the newest.
 LOCK ?= requirements.lock
-OLDEST_PYTHON ?= python3.11
+# The supported versions, oldest first. pyproject.toml has a classifier for each.
+PYTHONS := 3.11 3.12 3.13 3.14 3.15
+OLDEST := $(firstword $(PYTHONS))
+NEWEST := $(lastword $(PYTHONS))
+OLDEST_PYTHON ?= python$(OLDEST)
+ENVIRONMENTS ?= build/environments
 NODES ?= 3
 BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
@@ -23,6 +28,7 @@ PYTEST_ARGS ?=
 ifndef SEED
 SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 endif
+COSTS_ARGS ?=
 BENCH_ARGS ?=
 COMPARE_ARGS ?=
 SEEDS ?= 2000
@@ -32,11 +38,13 @@ NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_main.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds nemesis test-newest test-lowest coverage
+ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
+.PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
@@ -44,6 +52,9 @@ help:
 	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
+	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
+	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
+	@echo 'make budgets      store these costs as the budgets that the tests enforce'
 	@echo 'make test-long    run the next five targets'
 	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
 	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
@@ -69,6 +80,48 @@ test: $(VENV)/.ready-to-develop
 
 test-slow: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'slow and not long' $(PYTEST_ARGS)
+
+# These rely on asyncio, annotations, frames, bytecode, sqlite3 or the garbage collector. Each Python runs them.
+CPYTHON_TESTS := tests/cpython tests/costs tests/test_gc_tuning.py tests/persistence/test_fingerprint.py \
+	tests/simulation/test_guards.py tests/simulation/test_loop.py tests/testing/test_workflows.py \
+	tests/compatibility/test_deprecated.py tests/erasure/test_vault.py
+# The oldest and the newest Python also run the tests of workflows, entities and actors.
+test-python-$(OLDEST) test-python-$(NEWEST): MORE := tests/workflow tests/persistence tests/actor
+# Hypothesis draws other inputs on each Python, so its tests would be a new search.
+$(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated' \
+		--junitxml=$(ENVIRONMENTS)/python-$*.xml $(CPYTHON_TESTS) $(MORE) $(PYTEST_ARGS)
+
+# The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
+SCRAM_TEST := test_channel_binding_is_honoured_or_refused_with_the_reason
+DEPENDENCY_TESTS := tests/schedules/test_cron.py tests/schedules/test_dialects.py # cronsim, tzdata
+DEPENDENCY_TESTS += tests/wire tests/remoting/test_websockets.py # msgpack, aiohttp
+DEPENDENCY_TESTS += tests/readmodel/test_documents.py tests/readmodel/test_other_threads.py # pycrdt
+DEPENDENCY_TESTS += tests/console/test_pages.py # jinja2
+DEPENDENCY_TESTS += tests/test_cli.py tests/cli/test_options.py # click, rich, aiosqlite
+DEPENDENCY_TESTS += tests/operations # prometheus-client
+DEPENDENCY_TESTS += tests/journal/test_postgres_failures.py::$(SCRAM_TEST) # scramp
+DEPENDENCY_TESTS += tests/journal/test_postgres_contract.py # asyncpg
+DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
+DEPENDENCY_TESTS += tests/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
+DEPENDENCY_TESTS += tests/test_otel.py --deselect tests/test_otel.py::test_a_fastapi_request # opentelemetry-api
+DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography
+DEPENDENCY_TESTS += tests/archive/test_everyday_use.py tests/archive/test_s3_requests.py # zstandard, obstore
+test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' -k 'not slow or test_tables or $(SCRAM_TEST)' \
+		--junitxml=$(ENVIRONMENTS)/dependencies.xml $(DEPENDENCY_TESTS) $(PYTEST_ARGS)
+
+test-pythons:
+	$(MAKE) --jobs $(WORKERS) environments
+	$(MAKE) --keep-going $(ON_EACH_PYTHON) test-dependencies
+
+environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
+
+costs: $(VENV)/.ready-to-develop
+	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs $(COSTS_ARGS)
+
+budgets: $(VENV)/.ready-to-develop
+	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs --write
 
 test-long:
 	$(MAKE) --keep-going SEED=$(SEED) $(LONG)
@@ -161,3 +214,7 @@ $(VENV)/.ready-to-develop: pyproject.toml $(LOCK) | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.programs
 	@touch $(VENV)/.ready-to-run $@
+
+$(ENVIRONMENTS)/%/.ready: pyproject.toml $(LOCK) | $(VENV)/.ready-to-develop
+	$(BIN)/python -m tests.environments $* $(@D) $(LOCK) $(if $(filter $(OLDEST),$*),--lowest)
+	@touch $@

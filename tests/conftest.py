@@ -26,6 +26,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
             item.add_marker("randomized")
+            if is_hypothesis_test(item.obj):
+                item.add_marker("generated")
 
 
 def pytest_collection_finish() -> None:

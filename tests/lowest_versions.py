@@ -1,4 +1,4 @@
-"""Prints the lowest version that pyproject.toml allows for each dependency that users install: ``make test-lowest``."""
+"""Prints the lowest version that pyproject.toml allows for each dependency that users install."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from packaging.requirements import Requirement
 
 def lowest() -> list[str]:
     project = tomllib.loads((Path(__file__).parent.parent / "pyproject.toml").read_text())["project"]
-    extras = [line for extra, lines in project["optional-dependencies"].items() if extra != "dev" for line in lines]
+    optional = project["optional-dependencies"]
+    extras = [line for extra in optional.keys() - {"dev", "test"} for line in optional[extra]]
     pins = set()
     for requirement in map(Requirement, [*project["dependencies"], *extras]):
         if requirement.name == project["name"]:  # one extra that includes another

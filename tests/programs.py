@@ -22,10 +22,10 @@ def directory_of(program: str) -> Path:
     return Path(sys.prefix) / "programs" / program
 
 
-async def _install(program: str, directory: Path) -> None:
+async def _install(program: str, directory: Path, version: str = "") -> None:
     packages = await solve(
         [Channel("conda-forge")],
-        [f"{program} {_VERSIONS[program]}"],
+        [f"{program} {version or _VERSIONS[program]}"],
         platforms=[Subdir.current(), "noarch"],
         virtual_packages=VirtualPackage.detect(),
     )
@@ -33,9 +33,9 @@ async def _install(program: str, directory: Path) -> None:
 
 
 async def _main(arguments: list[str]) -> None:
-    """Installs all into the environment, or with ``PROGRAM DIRECTORY`` one elsewhere."""
+    """Installs all into the environment, or with ``PROGRAM DIRECTORY [VERSION]`` one elsewhere."""
     if arguments:
-        await _install(arguments[0], Path(arguments[1]))
+        await _install(arguments[0], Path(arguments[1]), *arguments[2:])
         return
     for program in _VERSIONS:
         if program not in _ON_DEMAND:
@@ -46,6 +46,6 @@ if __name__ == "__main__":
     try:
         asyncio.run(_main(sys.argv[1:]))
     except Exception as error:  # noqa: BLE001 - whatever it is, there may be programs on the PATH
-        print(f"conda-forge: {error}. PostgreSQL, Redis and Node.js are taken from the PATH instead.", flush=True)
+        print(f"conda-forge: {error}. Programs are taken from the PATH instead.", flush=True)
     # Without Python's own end, which the library's threads can run into and abort.
     os._exit(0)

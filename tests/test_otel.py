@@ -9,9 +9,7 @@ from datetime import timedelta
 import httpx
 import msgspec
 import pytest
-from fastapi import FastAPI
 from opentelemetry import trace as otel
-from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -211,6 +209,10 @@ async def stored_parents(system, till):
 
 
 async def test_a_fastapi_request_is_one_trace_across_nodes_messages_steps_and_projections(spans, tmp_path):
+    # `make test-dependencies` runs the other tests, with an opentelemetry-api that is too old for the instrumentation.
+    from fastapi import FastAPI
+    from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
+
     url, app = f"sqlite:///{tmp_path}/j.db", FastAPI()
 
     @app.post("/orders/{id}")
