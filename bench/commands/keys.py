@@ -49,7 +49,7 @@ async def fill(url: str, entities: int, keys: int) -> None:
     outcome, now_us = encode_outcome(bytes(16), b"\xa0"), time.time_ns() // 1000
     heads: dict[int, int] = {}
     for number in range(entities):
-        stream = f"counter/pool-{number}"
+        stream = f"Counter/pool-{number}"
         shard = shard_of(stream, store.shards)
         for done in range(0, keys // entities, ROWS_AT_ONCE):
             head = heads.get(shard, 0)
@@ -93,9 +93,9 @@ async def measure(engine: str, url: str, entities: int) -> list[dict[str, Any]]:
         keyed, failures = await load(pools, keyed=True)
         added_mb = (resident_mib() - before_mib) * 1.049
         keyless, _ = await load(pools, keyed=False)
-        stored = sum([await system.store.count_keys(f"counter/pool-{n}", since_us=0) for n in range(entities)])
+        stored = sum([await system.store.count_keys(f"Counter/pool-{n}", since_us=0) for n in range(entities)])
     assert stored >= KEYS[entities] + sum(keyed), "the filled keys belong to the measured entities"
-    case = f"{entities:,} entities with {KEYS[entities]:,} keys on {engine}"
+    case = f"{'one entity' if entities == 1 else f'{entities:,} entities'} with {KEYS[entities]:,} keys on {engine}"
     first, last, baseline = ([count * 3 / SECONDS] for count in (keyed[0], keyed[-1], keyless[-1]))
     return [
         result(f"keyed commands, {case}, against keyless ones", "1/s", last, baseline, target=TARGET),

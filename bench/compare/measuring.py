@@ -30,6 +30,8 @@ class Plan:
     in_flight: int = 1_000
     light_rate: int = 200
     warm_up_s: float = 1.5
+    keys_warm_up_s: float = 20.0
+    """How long actorkit's contended entity collects idempotency keys before it is measured."""
     rounds: int = 3
     round_s: float = 1.0
     capacity_s: float = 2.0
@@ -52,6 +54,7 @@ def plan_for(peer: Peer, *, quick: bool) -> Plan:
         plan = replace(plan, warm_up_s=24.0, rounds=7, round_s=1.5)  # The JIT compiler needs the long warm-up.
     if quick:
         plan = replace(plan, warm_up_s=0.3, rounds=1, round_s=0.3, capacity_s=0.5, load_s=0.5, kills=1)
+        plan = replace(plan, keys_warm_up_s=0.1)
     return plan
 
 
@@ -185,6 +188,7 @@ def measure(peer: Peer, directory: Path, *, quick: bool) -> dict[str, Any]:
                 each.warm_up()
             result["peak"] = {"many": _peaks(subjects, plan.entities, plan)}
             if peer.group == "commands":
+                subjects.get("baseline", subject).peak(1, plan.keys_warm_up_s)
                 for each in subjects.values():
                     each.peak(1, plan.warm_up_s / 6)
                 result["peak"]["one"] = _peaks(subjects, 1, plan)

@@ -252,7 +252,8 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
         "Commands",
         "A command takes units from a stock, or is rejected if too few are left. It stores one event, and replies "
         "after the commit. Peak throughput is measured inside the program, with {in_flight:,} calls in flight. The "
-        "latency runs use {entities:,} entities.",
+        "latency runs use {entities:,} entities. On one entity, every actorkit command has a random idempotency key, "
+        "and the entity has collected keys for 20 s before the first round. The peers do not deduplicate.",
     )
     yield from _group(
         results,

@@ -1,6 +1,7 @@
 """actorkit: one entity per stock, with the default settings."""
 
 import asyncio
+import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -47,6 +48,7 @@ async def start(database: str) -> AsyncIterator[Program]:
 
         yield Program(
             call=lambda key, units: stocks[key].reserve(units),
+            contended_call=lambda key, units: stocks[key].reserve.options(idempotency_key=str(uuid.uuid4()))(units),
             stored=stored,
             rejection=Rejected,
             versions={"actorkit": actorkit.__version__},

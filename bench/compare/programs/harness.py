@@ -54,6 +54,8 @@ class Program:
     """The versions of what is not an installed package."""
     victim: Callable[[], Awaitable[int]] | None = None
     """The process to kill, if the peer restarts that process itself."""
+    contended_call: Callable[[int, int], Awaitable[object]] | None = None
+    """Replaces ``call`` when all callers use one entity."""
 
 
 class _Connection(asyncio.Protocol):
@@ -101,7 +103,8 @@ class Control:
 
     async def peak(self, first_key: int, entities: int, callers: int, for_ms: int) -> dict[str, Any]:
         """Each caller calls again after each reply. With 0 entities, every call has a new key."""
-        call, running = self._program.call, True
+        call = (self._program.contended_call if entities == 1 else None) or self._program.call
+        running = True
         acknowledged: Counter[int] = Counter()
         new_keys = itertools.count(first_key)
 
