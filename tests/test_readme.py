@@ -104,7 +104,7 @@ def test_the_testing_guide_is_a_test_module_that_passes(tmp_path: Path) -> None:
 
 
 def test_the_message_in_the_testing_guide_is_the_one_that_is_given(tmp_path: Path) -> None:
-    [shown] = re.findall(r"^```text\n(.*?)^```$", TESTING, re.MULTILINE | re.DOTALL)
+    [shown] = re.findall(r"^```text\n(Pool/id .*?)^```$", TESTING, re.MULTILINE | re.DOTALL)
     (tmp_path / "pools.py").write_text(TESTING_BLOCKS[0])
     wrong = (
         "from actorkit.testing import given; from pools import *; "
