@@ -81,11 +81,12 @@ class Repetitions:
                 # A later delivery of the same channel may repeat this one, so it gets a look-up of its own.
                 firsts.setdefault(call.args[:2], call)
         deliveries = [call for call in firsts.values() if call.attempt > 1]
-        owed = iter(await self._services.store.unsettled([s for call in deliveries for s in settlements_of(call)]))
+        settlements = [each for call in deliveries for each in settlements_of(call)]
+        unsettled = iter(await self._services.store.unsettled(settlements))
         self._deliveries.clear()
         for delivery in () if self._closed else deliveries:
             sender, reminder, messages = delivery.args
-            if left := tuple(message for message in messages if next(owed)):
+            if left := tuple(message for message in messages if next(unsettled)):
                 delivery.args = (sender, reminder, left)
                 self._deliveries.add(delivery)
             elif delivery.progress == "queued":
