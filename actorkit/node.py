@@ -366,10 +366,12 @@ class ActorSystem:
 
         return console_of(self, activity, read_only=self._console == "read-only").handle
 
+    def _types_at_start(self) -> list[EntityType]:
+        """The entity types whose published values and workflow versions are shared from the start."""
+        return [declared for declared in declared_types(self._entities).values() if declared is not None]
+
     def _published(self) -> list[type[Any]]:
-        """The classes whose published values are there from the start."""
-        types = declared_types(self._entities).values()
-        return [declared.cls for declared in types if declared is not None and declared.published]
+        return [declared.cls for declared in self._types_at_start() if declared.published]
 
     def _start_region(self, forms: KnownForms, features: JournalFeatures) -> EntityServices:
         region = self.region = Region(
@@ -408,7 +410,7 @@ class ActorSystem:
             fatal=self._fail,
             counters=self.counters,
             live_run=self.runner.live_run,
-            run_version=Versions(self.clustering.cluster, declared_types(self._entities).values()).of_new_run,
+            run_version=Versions(self.clustering.cluster, self._types_at_start()).of_new_run,
             members=lambda: self.clustering.cluster.members,
             forms=forms,
             features=features,

@@ -28,9 +28,9 @@ _DECODED_MAX: Final = 16
 class Versions:
     """The versions of workflows on this node and on the others."""
 
-    def __init__(self, cluster: Cluster, types: Iterable[EntityType | None]) -> None:
+    def __init__(self, cluster: Cluster, types: Iterable[EntityType]) -> None:
         self._cluster = cluster
-        classes = (each.cls for each in types if each is not None)
+        classes = (each.cls for each in types)
         workflows = (cls.workflow for cls in classes if issubclass(cls, RunHistory))
         self._own: dict[str, int] = {each.name: each.version for each in workflows if each is not None}
         self._logged: dict[str, tuple[int, int]] = {}

@@ -12,6 +12,7 @@ from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.declaration import EntityType
 from actorkit.schedules import SchedulePlan
 from actorkit.testing.simulation.clients import Door
 from actorkit.testing.simulation.network import Network
@@ -52,8 +53,8 @@ class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
 class _System(ActorSystem):
     """One that depends on nothing else in this process: other classes, which other tests have defined, are not read."""
 
-    def _published(self) -> list[type[Any]]:
-        return [cls for cls in super()._published() if cls in self._entities]
+    def _types_at_start(self) -> list[EntityType]:
+        return [declared for declared in super()._types_at_start() if declared.cls in self._entities]
 
 
 class Node:
