@@ -19,7 +19,7 @@ _OUTCOMES_MAX: Final = 200_000
 _RUNS_MAX: Final = 1_000
 _PARKED_MAX_S: Final = 3_600.0
 _PROTECTED_S: Final = 60.0
-"""A run is not displaced sooner. If runs wake in turns, each would otherwise be displaced just before its turn."""
+"""A run is not evicted sooner. If runs wake in rotation, each would otherwise be evicted just before it wakes."""
 
 
 class _Entry(NamedTuple):

@@ -32,7 +32,7 @@ class Standing(IntEnum):
 
 
 class Quarantine:
-    """The suspects of one node. Each is a function that is told its standing: first to start, then when it changes."""
+    """The suspects of one node. Each has a callback, which gets its standing when it may start and on each change."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
