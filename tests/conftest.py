@@ -54,12 +54,25 @@ def logging_as_it_was() -> Iterator[None]:
         structlog.configure(**before)
 
 
-def _living() -> list[type[PersistentActor[Any, Any]]]:
-    return PersistentActor.__subclasses__()
+def _living(base: type[Any] = PersistentActor) -> list[type[Any]]:
+    return [each for cls in base.__subclasses__() for each in (cls, *_living(cls))]
+
+
+_survivors: set[int] = set()
+"""The ids of the entity classes that the last collection left."""
 
 
 @pytest.fixture(autouse=True)
-def one_account() -> None:
-    """Some tests have classes named like the ``Account`` of all, which live until they are collected."""
-    if sum(cls.entity_type is not None and cls.entity_type.name == "account" for cls in _living()) > 1:
+def steady_entity_classes() -> Iterator[None]:
+    """Collects the entity classes that earlier tests defined, and keeps the remaining ones alive during the test.
+
+    A node takes all living classes for its program. A leftover class could share the name of a test's own class, and
+    one that was collected between two starts would turn a rollback into a new release.
+    """
+    if set(map(id, _living())) != _survivors:
         gc.collect()
+    kept = _living()
+    _survivors.clear()
+    _survivors.update(map(id, kept))
+    yield
+    kept.clear()
