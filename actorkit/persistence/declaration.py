@@ -116,6 +116,11 @@ class EntityType:
         return sent | {name: form_of(event) for name, event in self.codec.by_name.items()}
 
     @cached_property
+    def stored_forms(self) -> dict[str, str]:
+        """The text that the journal stores for each of ``forms``."""
+        return {name: stored_form(form) for name, form in self.forms.items()}
+
+    @cached_property
     def command_forms(self) -> list[tuple[str, str]]:
         """The stored name and the form of each command."""
         return [

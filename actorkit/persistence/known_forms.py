@@ -21,7 +21,7 @@ from actorkit.errors import DeclarationError, EventMismatch
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
 from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.forms import left_out, misfits, stored_form
+from actorkit.persistence.forms import left_out, misfits
 from actorkit.persistence.pending import check_pending, commands_digest
 
 __all__ = ["MODULE", "KnownForms", "modules_of", "read_forms"]
@@ -164,7 +164,7 @@ async def read_forms(
 def _declared(entity_type: EntityType, release: int) -> list[EventForm]:
     """The forms of a type, as this program stores them."""
     versions = {name: event.event_version for name, event in entity_type.codec.by_name.items()}
-    forms = {name: stored_form(form) for name, form in entity_type.forms.items()}
+    forms = dict(entity_type.stored_forms)
     if entity_type.cls.__module__ != "__main__":
         # That would be another program when it is imported.
         forms[MODULE] = entity_type.cls.__module__
@@ -226,7 +226,7 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
         if missing is not None:
             advice = f"declare @upcasts({event.__name__}, version={missing})"
             yield f"{what}: there is no upcaster from version {missing}", advice, False
-    elif form != stored_form(entity_type.forms[name]):
+    elif form != entity_type.stored_forms[name]:
         for field, why, lacking, misread in misfits(entity_type.forms[name], form):
             advice = _LACKING if lacking else _UNREADABLE
             advice = advice.format(event=event.__name__, old=version, new=version + 1)
