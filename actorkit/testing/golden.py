@@ -11,6 +11,7 @@ either.
 
 from __future__ import annotations
 
+import codecs
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -215,8 +216,13 @@ def _named(kinds: set[tuple[str, int]]) -> str:
 def _read(path: Path, entity_type: EntityType) -> GoldenFile:
     if not path.exists():
         return GoldenFile(entity_type.name, [])
+    data = path.read_bytes()
     try:
-        return msgspec.json.decode(path.read_bytes(), type=GoldenFile)
+        # Editors add a byte-order mark, and Windows PowerShell writes UTF-16.
+        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+        return msgspec.json.decode(text, type=GoldenFile)
+    except UnicodeDecodeError as error:
+        raise AssertionError(f"{path} is not UTF-8 text ({error}). Save it as UTF-8.") from error
     except msgspec.MsgspecError as error:
         raise AssertionError(f"{path} is not a valid golden file: {error}. Restore it from version control.") from error
 
