@@ -153,6 +153,16 @@ async def test_where_all_systems_own_nothing_a_call_says_so(tmp_path: Path) -> N
             await job.get(Purse, "p").put.options(deadline_s=1.0)(1)
 
 
+async def test_a_client_whose_nodes_are_all_down_is_told_so(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/a.db"
+    async with ActorSystem(url):
+        pass
+    async with ActorSystem(url, client=True, owns=False) as client:
+        with pytest.raises(Unavailable, match="the nodes are down") as caught:
+            await client.get(Purse, "p").put.options(deadline_s=1.0)(1)
+    assert "owns=False" not in str(caught.value)
+
+
 async def test_a_call_that_its_owner_does_not_know_says_at_which_node(tmp_path: Path) -> None:
     class Other(PersistentActor[AccountState, Put], name="twice"):
         pass

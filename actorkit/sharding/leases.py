@@ -142,8 +142,9 @@ class Leases:
         self._may_acquire.set()
 
     def excluded(self) -> None:
-        for number, epoch in self._lose([shard for shard in self.shards if shard.epoch]).items():
-            _log.warning("leases.lost", shard=number, epoch=epoch)
+        _log_lost(
+            self._lose([shard for shard in self.shards if shard.epoch]), "this node was excluded from the cluster"
+        )
 
     def connected(self, address: str) -> None:
         """Tells a node that is newly connected which shards are owned here."""
@@ -211,16 +212,17 @@ class Leases:
 
     async def _take(self, answers: Sequence[Acquired | Held], owner: str) -> None:
         unwanted: dict[int, int] = {}
+        held = [self.shards[answer.shard] for answer in answers if isinstance(answer, Held)]
+        if owner == self._cluster.owner and (lost := [shard for shard in held if shard.epoch]):
+            _log_lost(self._lose(lost), "another node has acquired them")
         for count, answer in enumerate(answers, 1):
             if owner != self._cluster.owner:
                 # What was given was given to a life of this node that has ended.
                 return
-            shard = self.shards[answer.shard]
             if isinstance(answer, Held):
-                if shard.epoch:
-                    _log.warning("leases.lost", shard=shard.number, epoch=shard.epoch)
-                    self._lose([shard])
-            elif shard.wanted:
+                continue
+            shard = self.shards[answer.shard]
+            if shard.wanted:
                 unbroken = shard.acquired(answer.epoch)
                 self.taken += not unbroken
                 self._acquired(shard, unbroken, answer.head)
@@ -296,3 +298,10 @@ class Leases:
             if isinstance(error, JournalFailed):
                 self._fatal(error)
             return None
+
+
+def _log_lost(epochs: dict[int, int], why: str) -> None:
+    """Logs one line for shards that were lost together."""
+    if epochs:
+        first = min(epochs)
+        _log.warning("leases.lost", shards=len(epochs), shard=first, epoch=epochs[first], why=why)

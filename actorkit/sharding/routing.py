@@ -40,7 +40,10 @@ __all__ = ["TICK_S", "Dispatch", "Routing", "Shed"]
 TICK_S: Final = 0.25
 """The interval at which ``tick`` is called while calls wait."""
 _NUMBER_BYTES: Final = 6
-_NO_OWNERS: Final = "no node of the cluster owns shards, because all have owns=False. Start a node that does"
+_NO_OWNERS: Final = (
+    "no node of the cluster owns shards: the nodes are down, or none was started on this journal. Clients and other "
+    "members that only make calls do not count. Start a node"
+)
 _by_order = attrgetter("order")
 
 

@@ -4,6 +4,7 @@ time."""
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit.cluster.member import MemberChange
 from actorkit.testing.simulation import NodeSettings, World
@@ -106,3 +107,20 @@ def test_one_that_has_stood_still_forgets_and_joins_again_within_its_process(see
         assert still.lives == 1
 
     world(seed).run(story)
+
+
+def test_a_node_that_loses_its_shards_logs_one_line() -> None:
+    async def story(world: World) -> None:
+        await all_serve(world)
+        still = world.node("node-2")
+        assert still.system is not None
+        owned = len(still.system.region.leases.tenures)
+        with capture_logs() as logged:
+            world.loop.pause(still.process)
+            await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=5.0)
+            world.loop.resume(still.process)
+            await until(world, lambda: excluded(still) == 1, "excluded", within_s=1.0)
+        assert owned > 1
+        assert [line["shards"] for line in logged if line["event"] == "leases.lost"] == [owned]
+
+    world(1).run(story)
