@@ -9,7 +9,7 @@ from actorkit.errors import Rejected, StepFailed
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Method
 from actorkit.workflow.texts import storable
-from actorkit.workflow.work import Step, Wait
+from actorkit.workflow.work import Step, Wait, compensating
 
 if TYPE_CHECKING:
     from actorkit.workflow.children import Child
@@ -124,10 +124,12 @@ class Compensations:
                 call = await compensation.call()
                 if call is not None and step is not None:
                     self.called.append((step.key, self.pending.get(step.key) or compensation.name))
+                    compensating.set(step.key)
                     await call
             except Rejected as refusal:
                 assert step is not None
                 self.not_undone.append((step.key, storable(str(refusal))))
+            compensating.set("")
             # A compensation may have added or dropped others.
             if self.stack and self.stack[-1] is compensation:
                 self.stack.pop()

@@ -320,7 +320,13 @@ class Dispatcher:
         self.children.pop(step, None)
         self._channels.ended(step.key, again=False)
         now_us = self._services.clock.wall_us()
-        self.outcomes.append(StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal, step.request))
+        took_us = None
+        if job.began_s is not None and refusal is not _ABANDONED:
+            took_us = int((self._services.loop.time() - job.began_s) * 1e6)
+        shown = took_us, job.failed, step.compensates
+        self.outcomes.append(
+            StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal, step.request, *shown)
+        )
 
     def _hold(self, job: Job, why: str, error: str) -> None:
         job.error = error
@@ -355,6 +361,7 @@ class Dispatcher:
             call.driver = self._driver
             if key is not None and (job.failed or self._dropped or step.asked_at < self.surely_new):
                 call.attempt = 2
+        job.began_s = services.loop.time()
         services.region.begin(call).add_done_callback(partial(self._answered, job))
 
     def _answered(self, job: Job, answer: asyncio.Future[Any]) -> None:
@@ -443,6 +450,9 @@ class Dispatcher:
             self._start(job)
         elif not job.is_stopped and not self._is_halted:
             job.reply = None
+            # A wait for another run takes no slot. It goes on across drives and retries, and begins only once.
+            if job.slots is not None or not (job.is_replayed or job.failed):
+                job.began_s = self._services.loop.time()
             job.task = self._services.begin_task(self._attempt(job))
             # A callback sees every end, also a cancellation before the task's first turn.
             job.task.add_done_callback(partial(self._attempted, job))

@@ -19,6 +19,7 @@ class Job:
 
     __slots__ = (
         "attempt",
+        "began_s",
         "current",
         "error",
         "failed",
@@ -52,6 +53,8 @@ class Job:
         self.standing: Standing | None = None
         """Set while the quarantine lets the job run."""
         self.attempt = 1
+        self.began_s: float | None = None
+        """The loop's time when the newest attempt began; ``None`` if this drive has not seen its beginning."""
         self.error = ""
         self.is_stopped = False
         """True once no attempt may start any more."""

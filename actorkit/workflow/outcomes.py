@@ -64,6 +64,13 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Set: the step was refused."""
     request: Request | None = None
     """It is apart from ``digest`` because release 0.2.0 neither writes nor reads it."""
+    took_us: int | None = None
+    """The duration of the last attempt, if it is known. This field and the next two are for people: no replay reads
+    them, and release 0.2.0 neither writes nor reads them."""
+    failed: int = 0
+    """The number of failed attempts."""
+    compensates: str = ""
+    """The key of the step whose compensation has asked for this one."""
 
     @property
     def is_time(self) -> bool:

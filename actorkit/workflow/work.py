@@ -15,12 +15,25 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.encoding import Encoding
 from actorkit.workflow.outcomes import Request, StepOutcome, stored_refusal
 
-__all__ = ["ChildWait", "FunctionCall", "Relay", "Slot", "Step", "Wait", "Work", "check_limits", "scopes"]
+__all__ = [
+    "ChildWait",
+    "FunctionCall",
+    "Relay",
+    "Slot",
+    "Step",
+    "Wait",
+    "Work",
+    "check_limits",
+    "compensating",
+    "scopes",
+]
 
 T = TypeVar("T")
 
 scopes: Final[ContextVar[tuple[object, ...]]] = ContextVar("actorkit_scopes", default=())
 """The blocks of workflow code, such as those under a limit, in which the current task runs or was created."""
+compensating: Final[ContextVar[str]] = ContextVar("actorkit_compensating", default="")
+"""The key of the step whose compensation the current task runs, or was created by."""
 
 Slot: TypeAlias = Literal["task", "thread"]
 """The limit that a running function counts against: ``functions_max`` or ``threads_max``."""
@@ -83,6 +96,7 @@ class Step(Generic[T]):
     __slots__ = (
         "asked_at",
         "committed",
+        "compensates",
         "digest",
         "earlier_digests",
         "future",
@@ -136,6 +150,7 @@ class Step(Generic[T]):
         self.is_idempotent = False
         """True for a command that is safe to repeat, and is sent without a key."""
         self.scopes = scopes.get()
+        self.compensates = compensating.get()
         self.in_handler = False
         """True if the function asked for it in an ``except`` or ``finally`` block that an error had reached."""
         self.suspect: object = None
