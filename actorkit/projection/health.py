@@ -9,10 +9,10 @@ from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 import structlog
-from prometheus_client import Gauge
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
+from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
 from actorkit.projection.letters import DeadLetters, Letter
 from actorkit.projection.outputs import Output
@@ -20,22 +20,15 @@ from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, heads_of
 from actorkit.projection.views import SwitchFailed, show
 
-__all__ = ["Health", "Problem", "ProjectionStopped", "broken_problem", "journal_id", "journal_problem"]
+__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "broken_problem", "journal_id", "journal_problem"]
 
 _log = structlog.get_logger("actorkit.projection")
-_DEAD_LETTERS = Gauge(
-    "actorkit_projection_put_aside", "Unresolved dead letters of the projection, across all nodes.", ["projection"]
-)
-_STOPPED = Gauge(
-    "actorkit_projection_stopped",
-    "1 while a projection is stopped and needs an operator, by reason.",
-    ["projection", "reason"],
-)
-_REASONS: Final = ("diverged", "gap", "journal_behind", "other_journal", "dropped", "dead_letters", "not_shown")
 _CHECKED_AT_ONCE: Final = 16
 """The number of digests that a routine check compares. The shards take turns."""
 _REPEAT_S: Final = 30.0
 """The interval at which a problem is logged again, and at which a failed switch is retried."""
+WAITS: Final = "it is waiting, and retries every second: "
+"""How the report of a temporary error begins."""
 
 
 class ProjectionStopped(ConfigurationError):
@@ -93,6 +86,9 @@ class Health:
         self.blocked: Problem | None = None
         """Set while too many dead letters keep it from taking new events."""
         self.switch_error = ""
+        self.waits_for = ""
+        """The temporary error that the last batch failed with."""
+        self.gauges = Gauges(output.name)
         self.is_active = False
         """True if it is neither paused nor stopped."""
         self.letters: list[Letter] = []
@@ -106,7 +102,8 @@ class Health:
         """The heads at the previous check. Under steady load, the cursors never reach the current ones."""
         self._reached: Mapping[int, int] | None = None
         self._logged: Problem | None = None
-        self._log_again_s = self._switch_again_s = 0.0
+        self._reported = ""
+        self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
 
     def doubt(self) -> None:
         """Makes the next check compare all digests."""
@@ -141,6 +138,7 @@ class Health:
                 state = await self._progress.state(db)
                 self.cursors = await self._progress.cursors(db)
                 self.letters = await self._letters.read(db)
+            self.gauges.set_dead_letters(len(self.letters))
             heads = await heads_of(self._store)
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             self.stopped = await self._why_stopped(state, positions, heads, is_thorough)
@@ -154,6 +152,8 @@ class Health:
             self.blocked = Problem(
                 "dead_letters", f"{what} it from taking new events. See `actorkit dead-letters list`"
             )
+        if problem := self.stopped or self.blocked:
+            self.gauges.set_stopped(problem.reason)
         self.has_checked.set()
         previous, self._heads = self._heads, heads
         not_shown = ""
@@ -226,14 +226,18 @@ class Health:
     async def _report(self, state: sa.Row[Any] | None, problem: Problem | None) -> None:
         """Publishes the problem as a metric, in the log, and in the state row for the command line."""
         name, now_s = self._output.name, asyncio.get_running_loop().time()
-        _DEAD_LETTERS.labels(name).set(len(self.letters))
-        for reason in _REASONS:
-            _STOPPED.labels(name, reason).set(problem is not None and problem.reason == reason)
+        self.gauges.set_stopped("" if problem is None else problem.reason)
         if problem is not None and (problem != self._logged or now_s >= self._log_again_s):
             _log.error("projection.stopped", projection=name, reason=problem.reason, why=problem.text)
             self._log_again_s = now_s + _REPEAT_S
-        self._logged, text = problem, "" if problem is None else problem.text
+        self._logged, text = problem, (self.waits_for and WAITS + self.waits_for) if problem is None else problem.text
+        reported, self._reported = self._reported, text
         if state is not None and state.problem != text:
+            if not text and not reported and state.problem.startswith(WAITS):
+                # Another process is waiting. It may have ended since, and otherwise it writes its report again.
+                if now_s < self._clear_again_s:
+                    return
+                self._clear_again_s = now_s + _REPEAT_S
             unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
             async with self._progress.writing() as db:
                 await db.execute(unchanged.values(problem=await storable(db, text)))

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, ClassVar, Final, NamedTuple
 
 import aiokafka
 import msgspec
-from aiokafka.errors import KafkaError, MessageSizeTooLargeError
+from aiokafka.errors import KafkaError, MessageSizeTooLargeError, RecordListTooLargeError, UnknownTopicOrPartitionError
 
-from actorkit.errors import DeclarationError
+from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence import models
 from actorkit.persistence.events import Event
@@ -23,6 +24,7 @@ from actorkit.projection.settings import ProjectionSettings
 __all__ = ["CloudEvent", "KafkaSink"]
 
 _STOP_MAX_S: Final = 5.0
+_TOO_LARGE: Final = (MessageSizeTooLargeError, RecordListTooLargeError)
 
 
 class CloudEvent(NamedTuple):
@@ -58,11 +60,34 @@ class KafkaSink(AtLeastOnce, abstract=True):
         cls.handlers |= handlers_of(cls, waits=False, gets_database=False) if translates else {}
 
     def __init__(self, bootstrap_servers: str | list[str], **connection: Any) -> None:
-        """``connection`` has options that aiokafka's producer and consumer share, such as those for TLS and SASL."""
+        """``connection`` has options of aiokafka's producer, and of the consumer that ``projection verify`` uses.
+
+        Raises ``ConfigurationError`` for an option that neither takes.
+        """
         self.connection: dict[str, Any] = {"bootstrap_servers": bootstrap_servers, **connection}
+        known = options_for(aiokafka.AIOKafkaProducer, self) | options_for(aiokafka.AIOKafkaConsumer, self)
+        if unknown := connection.keys() - known.keys():
+            raise ConfigurationError(
+                f"{type(self).__qualname__} was given {', '.join(sorted(unknown))}, which is no option of aiokafka's "
+                "producer or consumer. Correct the name."
+            )
 
     def make_output(self, settings: ProjectionSettings) -> Topic:
         return Topic(self, settings.tell_timeout_s)
+
+
+def options_for(client: type[Any], sink: KafkaSink) -> dict[str, Any]:
+    """Returns the sink's options that this class of aiokafka takes."""
+    parameters = inspect.signature(client).parameters
+    takes_all = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    return {name: value for name, value in sink.connection.items() if takes_all or name in parameters}
+
+
+def described(error: BaseException) -> str:
+    """Says what an error of aiokafka means."""
+    if isinstance(error, UnknownTopicOrPartitionError):
+        return "the topic does not exist. Create it, or correct its name"
+    return str(error) or type(error).__name__
 
 
 def _unchanged(sink: KafkaSink, event: Event) -> CloudEvent:
@@ -76,7 +101,10 @@ class Topic(Output):
         super().__init__(sink.projection_name, 1, Sources(type(sink), sink.handlers, sink.entities), {})
         self.telling = self._sink = sink
         self.source = f"/actorkit/{sink.projection_name}".encode()
-        self._timeout_s = timeout_s
+        self._options: dict[str, Any] = {"acks": "all", "request_timeout_ms": int(timeout_s * 500)}
+        self._options |= options_for(aiokafka.AIOKafkaProducer, sink)
+        # aiokafka retries until its own time limit, and only then raises the cause. So ours must be longer.
+        self._timeout_s = max(timeout_s, self._options["request_timeout_ms"] / 500)
         self._producer: Any = None
         self._lock = asyncio.Lock()
 
@@ -111,30 +139,52 @@ class Topic(Output):
         async with self._lock:
             try:
                 if self._producer is None:
-                    options: dict[str, Any] = {"acks": "all", "request_timeout_ms": int(self._timeout_s * 1000)}
-                    self._producer = aiokafka.AIOKafkaProducer(**{**options, **self._sink.connection})
+                    self._producer = aiokafka.AIOKafkaProducer(**self._options)
                     await self._producer.start()
-                async with asyncio.TaskGroup() as group:
-                    tasks = [group.create_task(self._publish(some)) for some in by_stream(records).values()]
-            except* (KafkaError, TimeoutError) as errors:
+                return await self._publish_all(by_stream(records))
+            except* Exception as errors:
                 await self.close()
                 raise ConnectionError(
-                    f"Kafka does not accept messages for the topic {self._sink.topic}: {errors.exceptions[0]!r}"
+                    f"Kafka does not accept messages for the topic {self._sink.topic}: "
+                    f"{described(errors.exceptions[0])}"
                 ) from errors
-        return {failure.record.stream: failure for task in tasks if (failure := task.result()) is not None}
 
-    async def _publish(self, records: Sequence[Recorded]) -> FailedEvent | None:
-        for record in records:
-            try:
-                if (message := self.message(record)) is not None:
-                    async with asyncio.timeout(self._timeout_s):
-                        await self._producer.send_and_wait(self._sink.topic, **message._asdict())
-            except MessageSizeTooLargeError as error:
-                return FailedEvent(record, error)
-            except (KafkaError, TimeoutError):
-                raise
-            except Exception as error:  # noqa: BLE001 - whatever the handler raises
-                return FailedEvent(record, error)
+    async def _publish_all(self, left: dict[str, list[Recorded]]) -> dict[str, FailedEvent]:
+        """The broker rejects a whole batch that is too large. So the entities that it hits are sent again, fewer at a
+        time, and an event has failed only if it was rejected alone."""
+        failures: dict[str, FailedEvent] = {}
+        at_once = len(left)
+        while left:
+            slots = asyncio.Semaphore(at_once)
+            async with asyncio.TaskGroup() as group:
+                tasks = {stream: group.create_task(self._publish(some, slots)) for stream, some in left.items()}
+            sent, left = left, {}
+            for stream, task in tasks.items():
+                if (failure := task.result()) is None:
+                    continue
+                if at_once > 1 and isinstance(failure.error, _TOO_LARGE):
+                    left[stream] = sent[stream][sent[stream].index(failure.record) :]
+                else:
+                    failures[stream] = failure
+            at_once = min(at_once // 2, len(left))
+        return failures
+
+    async def _publish(self, records: Sequence[Recorded], slots: asyncio.Semaphore) -> FailedEvent | None:
+        async with slots:
+            for record in records:
+                try:
+                    message = self.message(record)
+                except Exception as error:  # noqa: BLE001 - whatever the handler raises
+                    return FailedEvent(record, error)
+                try:
+                    if message is not None:
+                        async with asyncio.timeout(self._timeout_s):
+                            await self._producer.send_and_wait(self._sink.topic, **message._asdict())
+                except _TOO_LARGE as error:
+                    error.add_note("Raise the topic's max.message.bytes and the sink's max_request_size.")
+                    return FailedEvent(record, error)
+                except TimeoutError as error:
+                    raise TimeoutError(f"no broker has acknowledged a message within {self._timeout_s:g} s") from error
         return None
 
     async def close(self) -> None:

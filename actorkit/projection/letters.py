@@ -64,6 +64,7 @@ class DeadLetters:
         self._output = output
         self._settings = settings
         self._started = datetime.now(UTC)
+        _CREATED.labels(output.name)  # Prometheus sees no increase in a series that first appears above 0.
         self._known = output.sources.names
         self._foreign = frozenset[str]()
         self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))

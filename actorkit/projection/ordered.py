@@ -55,6 +55,7 @@ class OrderedProjector(Projector):
                 # The reader may be ahead of the stored cursor, and only that one can stop the projection.
                 broken.cursor = self._cursors[broken.shard]
             raise
+        self._begins(records[:1])
         pages: list[Page] = []
         if records or self._passed():
             async with self._progress.writing() as db:

@@ -283,11 +283,14 @@ class _Recipient(Output):
     async def _tell(self, records: Sequence[Recorded], slots: asyncio.Semaphore) -> FailedEvent | None:
         async with slots:
             for record in records:
+                limit = asyncio.timeout(self._patience_s)
                 try:
                     if (found := self.sources.read(record)) is not None:
                         function, arguments = found
-                        async with asyncio.timeout(self._patience_s):
+                        async with limit:
                             await _called(function(self.telling, *arguments))
                 except Exception as error:  # noqa: BLE001 - whatever telling raises
+                    if limit.expired() and isinstance(error, TimeoutError):
+                        error.args = (f"The handler did not return within tell_timeout_s ({self._patience_s:g} s).",)
                     return FailedEvent(record, error)
         return None

@@ -7,25 +7,24 @@ comes second moves nothing and stores nothing. So any number of processes may ru
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Final, Protocol
 
 import structlog
-from prometheus_client import Counter, Gauge
+from prometheus_client import Counter
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.projection.health import Health, ProjectionStopped
+from actorkit.projection.health import WAITS, Health, ProjectionStopped
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.progress import Progress, covers
-from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of
+from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.spans import TracedOutput
 
@@ -39,9 +38,6 @@ _ASK_S: Final = 0.25
 """The interval at which a caller that waits for this process checks whether another one was quicker."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
-_LAG = Gauge(
-    "actorkit_projection_lag_seconds", "The age of the oldest event in the last batch, in seconds.", ["projection"]
-)
 
 
 class EventSource(Protocol):
@@ -83,13 +79,17 @@ class Projector:
 
     async def run(self) -> None:
         """Projects until cancelled."""
-        await self._until_it_works(self._check)
+        _TAKEN.labels(self._output.name)
+        self.health.gauges.open()
         try:
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._repeat(self._measure_lag, _CHECK_S, first_s=_CHECK_S))
+                await self._until_it_works(self._check)
                 group.create_task(self._repeat(self._check, _CHECK_S, first_s=_CHECK_S))
                 group.create_task(self._repeat(self._retry_letters, _CHECK_S))
                 group.create_task(self._repeat(self._project, 0))
         finally:
+            self.health.gauges.close()
             self._reader.close()
             if self._asked is not None:
                 self._asked.cancel()
@@ -109,7 +109,7 @@ class Projector:
                     raise
                 _log.exception("projection.failed", projection=self._output.name)
             except (SQLAlchemyError, JournalError, OSError) as error:
-                _log.warning("projection.waits", projection=self._output.name, why=str(error).partition("\n")[0])
+                _log.warning("projection.waits", projection=self._output.name, why=_first_line(error))
             except Exception:  # noqa: BLE001 - logged with its traceback
                 _log.exception("projection.failed", projection=self._output.name)
             self._is_stale = True
@@ -123,6 +123,16 @@ class Projector:
         # A rebuild has reset them.
         self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())
 
+    async def _measure_lag(self) -> None:
+        """Batches report the lag. This does while there are none: in a pause, a stop, an outage or a slow delivery."""
+        if self.health.gauges.needs_measuring:
+            store, cursors = self._source.store, self.health.cursors
+            positions = {shard: cursors.get(shard, Cursor(0)).position for shard in self._shards()}
+            # The other tasks log the error, and the lag grows without a measurement.
+            with suppress(JournalError):
+                heads = await heads_of(store, list(positions)) if positions else {}
+                self.health.gauges.set_oldest(await oldest_unread(store, positions, heads))
+
     async def _retry_letters(self) -> None:
         if self.health.is_active:
             await self._letters.retry(self._source.store, set(self._shards()))
@@ -134,8 +144,13 @@ class Projector:
 
     async def _project(self) -> None:
         try:
-            if self.health.is_active and await self._advance():
+            has_more = self.health.is_active and await self._advance()
+            self.health.waits_for = ""
+            if has_more:
                 return
+        except (SQLAlchemyError, JournalError, OSError) as error:
+            self.health.waits_for = _first_line(error).rstrip(".")
+            raise
         except BrokenLog as broken:
             self._is_stale = True
             await self.health.stop(broken)
@@ -154,9 +169,9 @@ class Projector:
             self._is_stale = False
             self._cursors = await self._progress.load(shards)
         pages = await self._reader.next(shards, self._cursors)
+        self._begins([record for page in pages for record in page.records[:1]])
         if not pages:
             self._mark = mark
-            self._moved(())
             return False
         self._moved(await (self._store(pages) if self._output.telling is None else self._deliver(pages)))
         return self._reader.has_more
@@ -189,10 +204,12 @@ class Projector:
         self._is_stale |= len(moved) < len(pages)
         return moved
 
+    def _begins(self, firsts: Sequence[Recorded]) -> None:
+        """Takes note of a batch's oldest records, before anything can fail."""
+        self.health.gauges.set_oldest(min((record.time_us for record in firsts), default=None))
+
     def _moved(self, pages: Sequence[Page]) -> None:
         """Takes note of the pages that were committed."""
-        oldest_us = min((page.records[0].time_us for page in pages if page.records), default=None)
-        _LAG.labels(self._output.name).set(0 if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6))
         if pages:
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
             self._traced.passed({page.shard: page.last.position for page in pages})
@@ -241,7 +258,9 @@ class Projector:
             await health.check()
         if problem := health.stopped or health.blocked:
             return problem.text
-        return letters_text(len(health.letters)) if health.letters else health.switch_error
+        if health.letters:
+            return letters_text(len(health.letters))
+        return health.switch_error or (health.waits_for and WAITS + health.waits_for)
 
     async def reached(self, stream: str, deadline_s: float) -> None:
         """Returns once everything stored of an entity by now is consumed. Raises ``TimeoutError``."""
@@ -262,6 +281,7 @@ class Projector:
                     elif positions.get(shard, 0) < head:
                         why = f"it is {head - positions.get(shard, 0)} records behind"
                         why += f", and {health.blocked.text}" if health.blocked else ""
+                        why += f", and {WAITS}{health.waits_for}" if health.waits_for else ""
                     else:
                         return
                     await asyncio.sleep(self._settings.poll_s)
@@ -295,6 +315,10 @@ class Projector:
         return any(
             shard in self._own and cursors.get(shard, Cursor(0)).position < head for shard, head in heads.items()
         )
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).partition("\n")[0] or type(error).__name__
 
 
 def _records(pages: Sequence[Page]) -> Iterator[Recorded]:

@@ -19,7 +19,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Gap, Gaps, gaps_in
 
-__all__ = ["BrokenLog", "Cursor", "Page", "ShardReader", "check_cursors", "heads_of", "read_pages"]
+__all__ = ["BrokenLog", "Cursor", "Page", "ShardReader", "check_cursors", "heads_of", "oldest_unread", "read_pages"]
 
 _REMOVED: Final = "removed-"
 
@@ -67,6 +67,15 @@ class BrokenLog(Exception):
 async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[int, int]:
     """Returns the newest position of each shard that has records."""
     return {each.shard: each.head for each in await store.status(shards) if each.head}
+
+
+async def oldest_unread(store: Store, positions: Mapping[int, int], heads: Mapping[int, int]) -> int | None:
+    """Returns the time of the oldest record after these positions, in microseconds, or ``None`` if there is none."""
+    behind = {shard: after for shard, head in heads.items() if (after := positions.get(shard, 0)) < head}
+    found = await store.read_logs({shard: (after, after + 1) for shard, after in behind.items()}) if behind else []
+    for shard in behind.keys() - {record.shard for record in found}:  # Retention has removed the next record.
+        found += await store.read_log(shard, after=behind[shard], limit=1)
+    return min((record.time_us for record in found), default=None)
 
 
 async def read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mapping[int, int]) -> list[Page]:

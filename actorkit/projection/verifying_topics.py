@@ -12,7 +12,7 @@ import aiokafka
 from aiokafka.errors import KafkaError
 
 from actorkit.journal.protocols import Store
-from actorkit.projection.kafka import KafkaSink, Topic
+from actorkit.projection.kafka import KafkaSink, Topic, described, options_for
 
 __all__ = ["TopicReport", "verify_topic"]
 
@@ -38,7 +38,7 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
         try:
             await _read_topic(sink, index)
         except KafkaError as error:
-            raise ConnectionError(f"The topic {sink.topic} cannot be read: {error}") from error
+            raise ConnectionError(f"The topic {sink.topic} cannot be read: {described(error)}") from error
         index.execute("CREATE INDEX by_id ON seen (id)")
         for shard, head in heads.items():
             last: dict[str, int] = {}
@@ -64,7 +64,9 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
 
 
 async def _read_topic(sink: KafkaSink, index: sqlite3.Connection) -> None:
-    consumer: Any = aiokafka.AIOKafkaConsumer(sink.topic, auto_offset_reset="earliest", **sink.connection)
+    # Without a group, the consumer gets all partitions and moves nobody's offsets.
+    options = options_for(aiokafka.AIOKafkaConsumer, sink) | {"auto_offset_reset": "earliest", "group_id": None}
+    consumer: Any = aiokafka.AIOKafkaConsumer(sink.topic, **options)
     try:
         await consumer.start()
         partitions = list(consumer.assignment())

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.journal.protocols import Store
-from actorkit.projection.health import ProjectionStopped, broken_problem, journal_problem
+from actorkit.projection.health import WAITS, ProjectionStopped, broken_problem, journal_problem
 from actorkit.projection.kept import LETTER, STATE, WAITING
 from actorkit.projection.letters import letters_text
 from actorkit.projection.progress import Progress, covers
@@ -49,7 +49,8 @@ async def wait_for(
         report("records", done, sum(goal.values()))
         if done != last:
             last, since_s = done, time.monotonic()
-        is_stalled = time.monotonic() > since_s + (_PROBLEM_S if state.problem else _STALLED_S)
+        needs_operator = state.problem and not state.problem.startswith(WAITS)
+        is_stalled = time.monotonic() > since_s + (_PROBLEM_S if needs_operator else _STALLED_S)
         # A letter in another state is about to be retried or dropped.
         is_done = covers(positions, goal) and all(each == "parked" for each in waiting) and (is_shown or bool(waiting))
         if is_done or is_stalled or state.state == "paused":
@@ -72,4 +73,6 @@ def _count(positions: Mapping[int, int], goal: Mapping[int, int]) -> int:
 def _why_stalled(state: sa.Row[Any]) -> str:
     if state.state == "paused":
         return f"is paused. Run `actorkit projection resume {state.name}`."
+    if state.problem.startswith(WAITS):
+        return f"is stalled: {state.problem}."
     return f"is stopped: {state.problem}." if state.problem else "is stalled. Is a process running it?"

@@ -14,7 +14,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.projection.health import journal_problem
 from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
-from actorkit.projection.reading import heads_of
+from actorkit.projection.reading import heads_of, oldest_unread
 from actorkit.queries.values import decoded, time_of
 
 __all__ = [
@@ -109,11 +109,11 @@ async def projection_lags(engine: AsyncEngine, store: Store) -> dict[tuple[str, 
     for state in states:
         positions = cursors.get((state.name, state.version), {})
         behind = {shard: positions.get(shard, 0) for shard, head in heads.items() if positions.get(shard, 0) < head}
-        following = await store.read_logs({shard: (after, after + 1) for shard, after in behind.items()})
+        oldest_us = await oldest_unread(store, positions, heads)
         problem = journal_problem(state, positions, store, heads)
         lags[state.name, state.version] = Lag(
             sum(heads[shard] - after for shard, after in behind.items()),
-            min((time_of(record.time_us) for record in following), default=None),
+            None if oldest_us is None else time_of(oldest_us),
             "" if problem is None else problem.text,
         )
     return lags
