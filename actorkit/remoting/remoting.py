@@ -155,8 +155,8 @@ class Remoting:
 
     @property
     def queued_messages(self) -> int:
-        """The total number of messages that wait to be sent."""
-        return sum(len(route.outbox) for route in self._peering.routes.values())
+        """The total number of messages that wait to be sent. Any thread may read it."""
+        return sum(len(route.outbox) for route in list(self._peering.routes.values()))
 
     async def start(self) -> None:
         """Starts listening. Raises `OSError` if the address is unavailable."""

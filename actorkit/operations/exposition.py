@@ -1,0 +1,33 @@
+"""The text of ``/metrics``: a node's collectors and Prometheus' default registry, with each of the node's metrics once."""
+
+from __future__ import annotations
+
+from prometheus_client import REGISTRY, generate_latest
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+__all__ = ["collected", "exposition", "rendered"]
+
+
+def collected(*own: Collector) -> list[Metric]:
+    """The default registry may hold the metrics of this node, or of another in the process. The node's own win."""
+    families = [family for collector in own for family in collector.collect()]
+    names = {family.name for family in families}
+    return families + [family for family in REGISTRY.collect() if family.name not in names]
+
+
+def rendered(families: list[Metric]) -> bytes:
+    """Formats metrics as Prometheus' text. Any thread may call it."""
+    return generate_latest(_Collected(families))
+
+
+def exposition(*own: Collector) -> bytes:
+    return rendered(collected(*own))
+
+
+class _Collected(Collector):
+    def __init__(self, families: list[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> list[Metric]:
+        return self._families
