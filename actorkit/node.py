@@ -34,6 +34,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.draining import drained
+from actorkit.operations.guard import checked_access
 from actorkit.operations.port import Handler, OperationsPort
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
@@ -107,6 +108,11 @@ def _declarations(schedules: Mapping[str, SchedulePlan]) -> Declarations:
     return Declarations(schedules)
 
 
+def _label_text(value: object) -> str:
+    """Other nodes cannot decode a member whose label is a number, so they would never see it."""
+    return value if isinstance(value, str) else str(value)
+
+
 def _identity(name: str | None, incarnation: bytes) -> NodeId:
     # Of two living nodes of one name only one may own anything, and a machine may have several without a name.
     return NodeId(name or f"{socket.gethostname()}-{incarnation.hex()[:4]}", incarnation.hex())
@@ -145,6 +151,9 @@ class ActorSystem:
         operations: The `host:port` of the HTTP server for health checks, metrics and inspection, such as
             `127.0.0.1:9180`. Defaults to the environment variable `ACTORKIT_OPERATIONS`. If that is unset, or the value
             is empty, there is no server. If the port is taken, a free one is used and advertised.
+        operations_access: Who may view the operations port without the journal's token: `"local"` for clients on this
+            machine, or `"token"` for nobody. Use `"token"` behind a proxy or a service mesh. Defaults to the
+            environment variable `ACTORKIT_OPERATIONS_ACCESS`, and else to `"local"`.
         console: Whether the operations port serves the web console at `/console`: `"on"`, `"read-only"` or `"off"`.
             Defaults to the environment variable `ACTORKIT_CONSOLE`, and else to `"on"`.
         settings: Limits and timeouts.
@@ -174,6 +183,7 @@ class ActorSystem:
         tls: TlsContexts | None = None,
         labels: dict[str, str] | None = None,
         operations: str | None = None,
+        operations_access: Literal["local", "token"] | None = None,
         console: Literal["on", "read-only", "off"] | None = None,
         settings: SystemSettings = SystemSettings(),  # noqa: B008 - frozen
         clock: Clock | None = None,
@@ -196,6 +206,7 @@ class ActorSystem:
         self._tls = tls
         self._labels = {} if labels is None else labels
         self._operations = os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations
+        self._access = checked_access(operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local")
         self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):
             raise ConfigurationError(
@@ -226,6 +237,8 @@ class ActorSystem:
         """The event loop on which the system was started. To call from another thread, use
         `asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop)`.
         """
+        self.started_s: float
+        """The loop's time at which the system was last started. For advanced use."""
         self.runtime: ActorRuntime
         self.writer: GroupCommit
         self.region: Region
@@ -268,6 +281,7 @@ class ActorSystem:
                 "This ActorSystem has already been started. Call stop() before you start it again."
             )
         self.loop = asyncio.get_running_loop()
+        self.started_s = self.loop.time()
         if self._process is not this_process():
             # Made before a fork. The siblings have the same identity, and perhaps the same seed.
             self._process, self.node = this_process(), _identity(self._name, os.urandom(8))
@@ -310,11 +324,11 @@ class ActorSystem:
             tls=self._tls,
             transport=self._transport,
         )
-        labels, port = self._labels, None
+        labels, port = {_label_text(name): _label_text(value) for name, value in self._labels.items()}, None
         if self._schedules is not None:
             labels = {**labels, **self._schedules.labels}
         if self._operations:
-            port = OperationsPort(self, None if self._console == "off" else self._make_console)
+            port = OperationsPort(self, None if self._console == "off" else self._make_console, self._access)
             opened.push_async_callback(port.close)
             with _listening(self._operations, "operations"):
                 labels = {**labels, "operations": await port.open(self._operations)}

@@ -22,6 +22,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.journal.standby import StandbyStore
 from actorkit.node import ActorSystem
+from actorkit.operations.guard import CONSOLE, Access, Guard
 from actorkit.operations.members import living_members
 from actorkit.operations.port import listen_on
 from actorkit.persistence.declaration import EntityType
@@ -41,7 +42,8 @@ _SHUTDOWN_S: Final = 1.0
     "modules",
     metavar="MODULE",
     multiple=True,
-    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names.",
+    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names and "
+    "that lie under the current directory.",
 )
 @click.option(
     "--database",
@@ -59,8 +61,20 @@ _SHUTDOWN_S: Final = 1.0
     show_default=True,
     help="The console's address. If the port is taken, a free one is used. Other machines need the journal's token.",
 )
+@click.option(
+    "--operations-access",
+    "access",
+    type=click.Choice(("local", "token")),
+    default="local",
+    show_default=True,
+    envvar="ACTORKIT_OPERATIONS_ACCESS",
+    show_envvar=True,
+    help="Who may view the console without the token: browsers on this machine, or nobody.",
+)
 @click.option("--read-only", is_flag=True, help="Turn off all actions.")
-def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], listen: str, read_only: bool) -> None:
+def console(
+    journal: str, modules: tuple[str, ...], databases: tuple[str, ...], listen: str, access: Access, read_only: bool
+) -> None:
     """Serve the web console for a journal.
 
     It works whether or not nodes are running. Each node also serves the console at /console on its operations port.
@@ -88,7 +102,7 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
                 databases=lambda: engines,
                 read_only=read_only or is_standby,
             )
-            app = web.Application()
+            app = Guard(store.secret, access, has_console=True).application()
             app.router.add_get("/", _to_console)
             app.router.add_route("*", "/{path:.+}", Console(host).handle)
             runner = web.AppRunner(app, access_log=None, shutdown_timeout=_SHUTDOWN_S)
@@ -107,7 +121,7 @@ def console(journal: str, modules: tuple[str, ...], databases: tuple[str, ...], 
 
 
 async def _to_console(_: web.Request) -> web.Response:
-    raise web.HTTPSeeOther("/console")
+    return web.Response(status=303, headers={"Location": CONSOLE})
 
 
 async def _no_members() -> list[Any]:

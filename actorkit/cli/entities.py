@@ -11,6 +11,7 @@ import msgspec
 
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_entity_class
+from actorkit.cli.node import import_modules
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
@@ -62,17 +63,27 @@ def entities(type: str, as_json: bool, journal: str) -> None:
     default=None,
     help="Show what each event changed, or the whole state after it. With --json or --at the default is --states.",
 )
+@click.option(
+    "--app",
+    "modules",
+    metavar="MODULE",
+    multiple=True,
+    help="The module with the entity's class, if it is not under the current directory. May be repeated.",
+)
 @as_json
 @journal_option
-def history(entity: str, at: str | None, only_changes: bool | None, as_json: bool, journal: str) -> None:
+def history(
+    entity: str, at: str | None, only_changes: bool | None, modules: tuple[str, ...], as_json: bool, journal: str
+) -> None:
     """Show the events of an ENTITY, such as pool/gpu-a100.
 
     Prints each event with its time, its command and what it changed, and then the latest state. It is safe to run while
     nodes are running. A TIME looks like 2026-01-31T12:00, and is in UTC unless it has an offset.
 
-    To show states, the command imports the entity's class from the current directory or the Python path. Workflow runs
-    are shown without states.
+    To show states, the command imports the entity's class from the current directory, or from a module that you name
+    with --app. Workflow runs are shown without states.
     """
+    import_modules(modules)
     if only_changes is None:
         only_changes = not as_json and at is None
 

@@ -1,4 +1,4 @@
-"""Imports the modules that commands name: the user's own, and the capacity service that ships with actorkit."""
+"""Imports the modules that the operator names, and those that the journal names if they are the user's own."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final
 
+from actorkit._util.importing import OutsideProject, import_from_project
 from actorkit.journal.protocols import StoredForms
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_forms import modules_of
 from actorkit.sharding.region import declared_types
@@ -20,6 +22,7 @@ from actorkit.sharding.region import declared_types
 __all__ = ["import_demo", "import_entity_class", "import_user_module"]
 
 _DEMO: Final = "examples.capacity_service"
+_DEMO_ENTITIES: Final = f"{_DEMO}.entity"
 _PACKAGE: Final = Path(__file__).parent.parent
 _DEMO_IN_WHEEL: Final = _PACKAGE / "_demo" / "capacity_service"
 _DEMO_IN_CLONE: Final = _PACKAGE.parent / "examples" / "capacity_service"
@@ -27,21 +30,51 @@ _DEMO_IN_CLONE: Final = _PACKAGE.parent / "examples" / "capacity_service"
 
 def import_user_module(name: str) -> ModuleType:
     """Imports a module, looking in the current directory first, as ``python -m`` does."""
-    if name.startswith(f"{_DEMO}.") and not Path(*name.split(".")).with_suffix(".py").exists():
+    if _is_bundled(name):
         return import_demo(name.removeprefix(f"{_DEMO}."))
-    if (directory := os.getcwd()) not in sys.path:
-        sys.path.insert(0, directory)
+    _search_current_directory()
     return import_module(name)
 
 
+def _is_bundled(name: str) -> bool:
+    return name.startswith(f"{_DEMO}.") and not Path(*name.split(".")).with_suffix(".py").exists()
+
+
+def _search_current_directory() -> None:
+    if (directory := os.getcwd()) not in sys.path:
+        sys.path.insert(0, directory)
+
+
+def _import_stored_name(name: str) -> ModuleType:
+    """Whoever can write to the journal chooses this name. Raises ``OutsideProject``, and what the import raises."""
+    if name == _DEMO_ENTITIES and _is_bundled(name):
+        return import_user_module(name)
+    _search_current_directory()
+    return import_from_project(name, [Path.cwd()])
+
+
 def import_entity_class(type: str, forms: StoredForms) -> EntityType | str:
-    """Imports the class of an entity type from the module that the journal names. Returns it, or why that failed."""
+    """Finds the class of an entity type in a module that the journal names. Returns it, or why that failed.
+
+    The module is imported only if it lies under the current directory.
+    """
+    if type in BUILT_IN:
+        return built_in_type(type)
     why = "the entity class is defined in a script. Move the class to an importable module"
     for module in modules_of(type, forms):
         try:
-            members = vars(import_user_module(module)).values()
+            members = vars(_import_stored_name(module)).values()
+        except OutsideProject:
+            why = (
+                f"the journal names the module {module}, which is not part of the project in the current directory. "
+                "Run the command in your project's directory or, if you trust the module, name it with --app"
+            )
+            continue
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever that module does
-            why = f"the entity class is in {module}, which cannot be imported from here: {error!r}"
+            why = (
+                f"the entity class is in {module}, which cannot be imported from here: {error!r}. Run the command in "
+                "your project's directory, or name the module with --app"
+            )
             continue
         # The module's own class comes first, since other imported modules may use the same type name.
         found = (each.entity_type for each in members if isclass(each) and issubclass(each, PersistentActor))
@@ -49,7 +82,8 @@ def import_entity_class(type: str, forms: StoredForms) -> EntityType | str:
         if (declared := next(own, None) or declared_types(()).get(type)) is not None:
             return declared
         why = f"{module} no longer defines the entity class"
-    return why
+    # The operator may have named a module to which the class has moved.
+    return declared_types(()).get(type) or why
 
 
 def import_demo(module: str) -> ModuleType:

@@ -60,6 +60,12 @@ def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     "An empty value turns it off.",
 )
 @_option(
+    "--operations-access",
+    type=click.Choice(("local", "token")),
+    default="local",
+    help="Who may view the operations port without the token: clients on this machine, or nobody.",
+)
+@_option(
     "--console",
     type=click.Choice(("on", "read-only", "off")),
     default="on",

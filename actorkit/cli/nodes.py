@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict
+from typing import NamedTuple
 
 import aiohttp
 import click
@@ -17,7 +18,8 @@ from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, tables_console, with_journal
 from actorkit.journal.protocols import Store
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
-from actorkit.queries.cluster import drain_node, operations_session
+from actorkit.queries.cluster import drain_node
+from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
 __all__ = ["drain", "members", "shards", "top"]
 
@@ -92,19 +94,17 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
 def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
     """Hand off the shards of a NODE and stop it.
 
-    NODE is the node's name, as `actorkit members` shows it. Sending SIGTERM to the node has the same effect.
+    NODE is the node's name, as `actorkit members` shows it, or its incarnation. No other node accepts the request.
+    Sending SIGTERM to the node has the same effect.
     """
 
     async def tell(store: Store) -> None:
-        found = {member.name: member for member in members_of(await living_members(store)).members}
-        if node not in found:
-            others = f"The running nodes are {', '.join(sorted(found))}." if found else "No node is running."
-            raise click.ClickException(f"There is no node named {node!r}. {others}")
-        await drain_node(store, found[node])
+        meant = _member_named(node, members_of(await living_members(store)).members)
+        await drain_node(store, meant)
         click.echo(f"{node} is leaving")
         until_s = time.monotonic() + within_s
         while wait:
-            if all(member.node.incarnation != found[node].incarnation for member in await living_members(store)):
+            if all(member.node.incarnation != meant.incarnation for member in await living_members(store)):
                 click.echo(f"{node} has left")
                 return
             if time.monotonic() > until_s:
@@ -115,6 +115,18 @@ def drain(node: str, journal: str, wait: bool, within_s: int) -> None:
             await asyncio.sleep(_POLL_S)
 
     with_journal(journal, tell)
+
+
+def _member_named(node: str, running: list[MemberView]) -> MemberView:
+    found = [member for member in running if node in (member.name, member.incarnation)]
+    if not found:
+        names = ", ".join(sorted({member.name for member in running}))
+        others = f"The running nodes are {names}." if running else "No node is running."
+        raise click.ClickException(f"There is no node named {node!r}. {others}")
+    if len(found) > 1:
+        each = ", ".join(f"{member.incarnation} (at {member.remoting})" for member in found)
+        raise click.ClickException(f"Several nodes are named {node!r}. Give the incarnation instead: {each}.")
+    return found[0]
 
 
 @click.command()
@@ -155,30 +167,41 @@ def top(journal: str, once: bool, every_s: float, as_json: bool) -> None:
         return
 
 
-_Look = dict[str, tuple[MemberView, dict[str, float]]]
-"""Members by incarnation, each with its metrics by name; those with labels are added up."""
+class _Metrics(NamedTuple):
+    """A member's metrics by name. Those with labels are added up."""
+
+    member: MemberView
+    read: dict[str, float]
+    problem: str = ""
+    """Why ``read`` is empty."""
+
+
+_Look = dict[str, _Metrics]
+"""By incarnation."""
 
 
 async def _look(store: Store, session: aiohttp.ClientSession) -> _Look:
     found = members_of(await living_members(store)).members
-    metrics = await asyncio.gather(*(_metrics(session, member) for member in found))
-    return {member.incarnation: (member, read) for member, read in zip(found, metrics, strict=True)}
+    metrics = await asyncio.gather(*(_metrics(store, session, member) for member in found))
+    return {each.member.incarnation: each for each in metrics}
 
 
-async def _metrics(session: aiohttp.ClientSession, member: MemberView) -> dict[str, float]:
-    """Fetches a member's metrics; empty if it has no operations port, or does not answer."""
+async def _metrics(store: Store, session: aiohttp.ClientSession, member: MemberView) -> _Metrics:
     if not member.operations:
-        return {}
-    try:
-        async with session.get(f"http://{member.operations}/metrics") as response:
-            text = await response.text() if response.status == 200 else ""
-    except (aiohttp.ClientError, TimeoutError):
-        return {}
+        return _Metrics(member, {}, f"No operations port. {_START_IT}")
     read: defaultdict[str, float] = defaultdict(float)
-    for family in text_string_to_metric_families(text):
-        for sample in family.samples:
-            read[sample.name] += sample.value
-    return read
+    try:
+        text = (await ask_node(store, session, member, "GET", "/metrics")).decode(errors="replace")
+        # An odd metric of the program must not hide those of the node.
+        ours = "\n".join(line for line in text.split("\n") if line.startswith(("actorkit_", "process_")))
+        for family in text_string_to_metric_families(ours):
+            for sample in family.samples:
+                read[sample.name] += sample.value
+    except NotAnswered as error:
+        return _Metrics(member, {}, f"The node {error.summary}")
+    except ValueError:
+        return _Metrics(member, {}, "The node's metrics cannot be parsed")
+    return _Metrics(member, read)
 
 
 class _Load(msgspec.Struct, frozen=True):
@@ -197,11 +220,11 @@ class _Load(msgspec.Struct, frozen=True):
 
 def _loads(before: _Look, now: _Look, between_s: float) -> list[_Load]:
     loads: list[_Load] = []
-    for incarnation, (member, read) in now.items():
+    for incarnation, (member, read, _) in now.items():
         if not read:
             loads.append(_Load(member.name, member.status))
             continue
-        earlier = before.get(incarnation, (member, {}))[1]
+        earlier = before[incarnation].read if incarnation in before else {}
         counters = (f"actorkit_entity_{name}_total" for name in ("commands", "queries", "rejected"))
         commands, queries, rejected = (
             max(0.0, read[name] - earlier.get(name, read[name])) / between_s for name in counters
@@ -217,9 +240,9 @@ def _table(loads: list[_Load], now: _Look) -> Table:
     table = table_of(
         "name", "status", "entities", "commands/s", "queries/s", "rejected/s", "appends waiting", "runs", "MB"
     )
-    for load, (member, _) in zip(loads, now.values(), strict=True):
+    for load, (_, _, problem) in zip(loads, now.values(), strict=True):
         if load.entities is None:
-            table.add_row(load.name, load.status, "" if member.operations else f"(No operations port. {_START_IT})")
+            table.add_row(load.name, load.status, problem and f"({problem})")
         else:
             table.add_row(load.name, load.status, *(f"{each:,.0f}" for each in msgspec.structs.astuple(load)[2:]))
     return table

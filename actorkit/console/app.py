@@ -1,11 +1,7 @@
-"""The console's HTTP entry point: access checks, routing, security headers and error pages."""
+"""The console's HTTP entry point: routing, the checks of actions, security headers and error pages."""
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from hashlib import blake2b
 from importlib.resources import files
 from typing import Final
@@ -14,13 +10,15 @@ from urllib.parse import parse_qs
 import structlog
 from aiohttp import web
 
-from actorkit.console.access import Session, Signer, is_cross_site
-from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.page import Page, PageError, Route
 from actorkit.console.pages import ROUTES
 from actorkit.console.rendering import ROOT
 from actorkit.console.source import Host, Source
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, Rejected
-from actorkit.operations.access import is_foreign_page, is_local, is_token, operator_token
+from actorkit.operations.guard import VISITOR
+from actorkit.operations.sessions import is_cross_site
+from actorkit.operations.turns import Turns
+from actorkit.problems import Problem
 
 __all__ = ["Console"]
 
@@ -39,26 +37,17 @@ _STATIC: Final = {"console.css": "text/css", "console.js": "text/javascript", "l
 _FORM_MAX_BYTES: Final = 16 << 20
 _SIGN_IN_MAX_BYTES: Final = 1 << 15
 _FIELDS_MAX: Final = 20_000
-_AT_ONCE: Final = 4
-_WAITING_MAX: Final = 64
-_VIEW_MAX_S: Final = 60.0
-_BEARER: Final = Session("bearer token", 0, "bearer")
-"""Stands for a request with the token in its header, such as a proxy may add."""
 
 
 class Console:
-    """Answers the requests below ``/console``. Viewing needs a loopback address or the token. Actions need both
-    the token and a CSRF token."""
+    """Answers the requests below ``/console`` that the guard has let pass. Actions also need a CSRF token."""
 
     def __init__(self, host: Host) -> None:
         self._source = Source(host)
-        self._token = operator_token(host.store.secret)
-        self._signer = Signer(self._token)
         self._routes: dict[tuple[str, str], Route] = {(route.method, ROOT + route.path): route for route in ROUTES}
         folder = files("actorkit.console") / "static"
         self._static = {f"{ROOT}/static/{name}": ((folder / name).read_bytes(), kind) for name, kind in _STATIC.items()}
-        self._free = asyncio.Semaphore(_AT_ONCE)
-        self._waiting = 0
+        self._turns = Turns()
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         if request.path in self._static:
@@ -77,15 +66,14 @@ class Console:
         return web.Response(body=body, content_type=kind, charset="utf-8", headers=headers)
 
     async def _page(self, request: web.Request) -> web.Response:
-        if is_token(request.headers.get("Authorization", ""), self._token):
-            session: Session | None = _BEARER
-        else:
-            session = self._signer.session_of(request.cookies.get(self._signer.cookie_name, ""), time.time())
-        page = Page(request, self._source, self._signer, session, session is not None or _is_local(request), {})
+        visitor = request[VISITOR]
+        page = Page(request, self._source, visitor.signer, visitor.session, visitor.may_view, {})
         try:
             return await self._dispatch(page)
         except PageError as error:
             problem = error
+        except Problem as error:
+            problem = PageError(error.status, "The console is busy", error.detail)
         except (ConfigurationError, EventError, Rejected) as error:
             problem = PageError(409, "That is not possible", str(error))
         except ActorkitError as error:
@@ -101,8 +89,6 @@ class Console:
         request = page.request
         method = "GET" if request.method == "HEAD" else request.method
         route = self._routes.get((method, request.path.rstrip("/")))
-        if not page.may_view and (route is None or route.access != "open"):
-            return redirect(page.sign_in_url())
         if route is None:
             raise PageError(404, "There is no such page", "Check the address, or choose a section from the menu.")
         if method == "POST" and is_cross_site(request.headers):
@@ -116,37 +102,14 @@ class Console:
         if route.access == "open":
             return await route.handler(page)
         if route.access == "view":
-            async with asyncio.timeout(_VIEW_MAX_S), self._turn():
+            async with self._turns.turn():
                 return await route.handler(page)
-        if page.session is None or not self._signer.is_csrf_token(page.session, page.text("csrf")):
+        if page.session is None or not page.signer.is_csrf_token(page.session, page.text("csrf")):
             raise PageError(403, "The form has expired", "Nothing was changed. Go back, reload the page and try again.")
         try:
             return await route.handler(page)
         finally:
             self._source.changed()
-
-    @asynccontextmanager
-    async def _turn(self) -> AsyncGenerator[None]:
-        """Bounds the pages in progress, which share an event loop with the node's commands."""
-        if self._waiting >= _WAITING_MAX:
-            raise PageError(503, "The console is busy", f"{_WAITING_MAX} pages are in progress. Try again in a moment.")
-        self._waiting += 1
-        try:
-            async with self._free:
-                yield
-        finally:
-            self._waiting -= 1
-
-
-def _is_local(request: web.Request) -> bool:
-    """True for a request to a loopback address, by a name of this machine, that no proxy says it has forwarded."""
-    own = None if request.transport is None else request.transport.get_extra_info("sockname")
-    if own is None or not is_local(f"[{own[0]}]" if ":" in own[0] else own[0]):
-        return False
-    headers = request.headers
-    if "Forwarded" in headers or "X-Forwarded-For" in headers:
-        return False
-    return not is_foreign_page(headers.get("Host", ""), headers.get("Origin"))
 
 
 async def _parameters(request: web.Request, form_max_bytes: int) -> dict[str, list[str]]:

@@ -1,6 +1,6 @@
 """The operations port of a node: health checks, metrics, inspection and draining over HTTP.
 
-`NodeMetrics` also exposes the metrics through your own Prometheus registry. Start reading at `port`.
+`NodeMetrics` also exposes the metrics through your own Prometheus registry. Start reading at `port` and `guard`.
 """
 
 from actorkit.operations.access import is_foreign_page, is_local

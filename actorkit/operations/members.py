@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final, Literal
 
 import msgspec
 
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.membership import present_members
+from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.remoting.security import host_and_port, is_any_address
+from actorkit.remoting.security import is_any_address
 
 __all__ = ["MemberView", "Members", "ShardView", "Shards", "living_members", "members_of", "shards_of"]
 
@@ -84,12 +86,15 @@ def _standing(member: Member) -> Standing:
 
 
 def _reached(member: Member, label: str) -> str:
-    """An address that a member has announced. All of a machine's stand for the one by which the others know it."""
+    """An address that a member has announced. All of a machine's stand for the one by which the others know it.
+
+    A label is free text, so anything but ``host:port`` is returned as it is.
+    """
     address = member.labels.get(label, "")
-    if not address or not is_any_address(address):
-        return address
-    host, _, _ = member.address.rpartition(":")
-    return f"{host}:{host_and_port(address)[1]}"
+    with suppress(ConfigurationError):
+        if is_any_address(address):
+            return f"{member.address.rpartition(':')[0]}:{address.rpartition(':')[2]}"
+    return address
 
 
 async def shards_of(store: Store) -> Shards:

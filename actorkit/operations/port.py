@@ -1,31 +1,35 @@
 """OperationsPort (a shell): HTTP for whoever operates a node, beside whatever the program itself answers.
 
-An ordinary aiohttp application. Health is open to all. The rest wants the journal's token (``operator_token``), except
-that on this machine everybody may look.
+An ordinary aiohttp application behind ``guard``. Each route also exists below ``/nodes/NODE``, where only that node
+answers.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeAlias
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, Protocol
 
 import msgspec
 import structlog
 from aiohttp import web
-from prometheus_client import CONTENT_TYPE_LATEST, REGISTRY, CollectorRegistry, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST
 
 from actorkit.cluster.member import Member
-from actorkit.errors import ActorkitError
+from actorkit.errors import ConfigurationError, EventError
+from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
-from actorkit.operations.access import is_foreign_page, is_local, is_token, operator_token
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.draining import end_process
+from actorkit.operations.exposition import collected, rendered
+from actorkit.operations.guard import CONSOLE, LIVE, READY, Access, Guard, Handler, bracketed
+from actorkit.operations.history import history_page
 from actorkit.operations.members import members_of, shards_of
 from actorkit.operations.metrics import Measured, NodeMetrics
+from actorkit.operations.turns import Turns
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.history import read_history
 from actorkit.problems import Problem
 from actorkit.remoting.security import host_and_port
 
@@ -33,19 +37,18 @@ __all__ = ["Handler", "Operated", "OperationsPort", "listen_on"]
 
 _log = structlog.get_logger("actorkit.operations")
 
-_PAGE: Final = 1_000
+_PAGE_IDS: Final = 1_000
+_DETAIL_MAX_CHARS: Final = 2_000
 _SHUTDOWN_S: Final = 1.0
 _IDLE_MAX_S: Final = 75.0
-_OPEN: Final = "/health/"
-_LIVE: Final = "/health/live"
-_CONSOLE: Final = "/console"
-
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+_NAMED: Final = "/nodes/{node:[^/]+}"
+_TYPE: Final = "/entities/{type:[^/]+}"
 
 
 class Operated(Measured, Protocol):
     """The parts of an ``ActorSystem`` that the port needs."""
 
+    node: NodeId
     store: Store
 
     @property
@@ -62,31 +65,36 @@ class Operated(Measured, Protocol):
 class OperationsPort:
     """The port of one node, from ``open`` to ``close``."""
 
-    def __init__(self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None) -> None:
+    def __init__(
+        self, node: Operated, console: Callable[[ActivityRecorder], Handler] | None = None, access: Access = "local"
+    ) -> None:
         """Called by the task that starts the node, once its store is open. ``console`` is called at the first request
-        for the web console, which does its own access checks."""
+        for the web console."""
         self._node_is_started = False
         self._activity = ActivityRecorder(node)
         self._make_console = console
         self._console: Handler | None = None
         self._node = node
-        self._token = operator_token(node.store.secret)
         self._draining: asyncio.Task[None] | None = None
         self._owner = asyncio.current_task()
-        self._registry = CollectorRegistry()
-        self._registry.register(NodeMetrics(node))
-        app = web.Application(middlewares=[self._check])
-        app.router.add_get(_LIVE, self._live)
-        app.router.add_get("/health/ready", self._ready)
-        app.router.add_get("/metrics", self._metrics)
-        app.router.add_get("/cluster/members", self._members)
-        app.router.add_get("/cluster/shards", self._shards)
-        app.router.add_post("/cluster/drain", self._drain)
-        app.router.add_get("/entities/{type}", self._entities)
-        app.router.add_get("/entities/{type}/{id:.+}", self._history)
-        app.router.add_get("/cluster/activity", self._samples)
+        self._node_metrics = NodeMetrics(node)
+        self._histories = Turns()
+        # Not the loop's default executor, which the program may have filled.
+        self._encoders = ThreadPoolExecutor(2, "actorkit-operations")
+        app = Guard(node.store.secret, access, has_console=console is not None).application()
+        app.middlewares.append(self._check_node)
+        for prefix in ("", _NAMED):
+            app.router.add_get(prefix + LIVE, self._live)
+            app.router.add_get(prefix + READY, self._ready)
+            app.router.add_get(prefix + "/metrics", self._metrics)
+            app.router.add_get(prefix + "/cluster/members", self._members)
+            app.router.add_get(prefix + "/cluster/shards", self._shards)
+            app.router.add_get(prefix + "/cluster/activity", self._samples)
+            app.router.add_post(prefix + "/cluster/drain", self._drain)
+            app.router.add_get(prefix + _TYPE, self._entities)
+            app.router.add_get(prefix + _TYPE + r"/{id:[\s\S]+}", self._history)
         if console is not None:
-            app.router.add_route("*", _CONSOLE + "{page:(/.*)?}", self._console_page)
+            app.router.add_route("*", CONSOLE + "{page:(/.*)?}", self._console_page)
         self._runner = web.AppRunner(app, access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S)
 
     async def open(self, address: str) -> str:
@@ -106,39 +114,36 @@ class OperationsPort:
     async def close(self) -> None:
         self._activity.stop()
         await self._runner.cleanup()
+        self._encoders.shutdown(wait=False, cancel_futures=True)
 
     # --------------------------------------------------------------------------------------------------------- checks
 
     @web.middleware
-    async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        try:
-            if not request.path.startswith(_OPEN) and request.match_info.handler != self._console_page:
-                self._admit(request)
-            if not self._node_is_started and request.path != _LIVE:
-                raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
-            return await handler(request)
-        except web.HTTPException as error:
-            problem = Problem(error.status, error.reason.lower().replace(" ", "-"), error.reason)
-            problem.headers.update({name: error.headers[name] for name in ("Allow",) if name in error.headers})
-        except (ActorkitError, Problem) as error:
-            problem = Problem.of(error)
-        return web.Response(
-            status=problem.status, headers=problem.headers, body=problem.json(), content_type=problem.media_type
-        )
+    async def _check_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Refuses a request that is meant for another node, or that comes too early."""
+        node, meant = self._node.node, request.match_info.get("node")
+        if meant not in (None, node.name, node.incarnation):
+            raise Problem(421, "another-node", f"This is node {node.name}, with the incarnation {node.incarnation}.")
+        if not self._node_is_started and request.match_info.handler != self._live:
+            raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
+        return await handler(request)
 
-    def _admit(self, request: web.Request) -> None:
-        """Raises ``Problem`` for whoever may not ask for this."""
-        if is_token(request.headers.get("Authorization", ""), self._token):
+    def _check_unnamed_drain(self, request: web.Request) -> None:
+        """``actorkit drain`` of 0.2.0 names no node, and takes whoever answers at an address for the one that it means.
+
+        Only its HTTP library tells it from a script that drains the local node on purpose.
+        """
+        if "aiohttp/" not in request.headers.get("User-Agent", ""):
             return
-        transport = request.transport
-        own = None if transport is None else transport.get_extra_info("sockname")
-        if request.method not in ("GET", "HEAD") or own is None or not is_local(_bracketed(own[0])):
-            detail = "Send the operator token in the header Authorization: Bearer. `actorkit journal token` prints it."
-            raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
-        if is_foreign_page(request.headers.get("Host", ""), request.headers.get("Origin")):
-            raise Problem(
-                403, "forbidden", "The operations port does not accept requests from web pages of other sites."
-            )
+        own, address = self._node.node, request.headers.get("Host")
+        for other in members_of(self._node.members).members:
+            if other.operations == address and other.name != own.name:
+                raise Problem(
+                    409,
+                    "ambiguous-node",
+                    f"This is node {own.name}, but node {other.name} also has the address {address}, so nothing was "
+                    "drained. Upgrade the actorkit command, or name the node: POST /nodes/NAME/cluster/drain.",
+                )
 
     # -------------------------------------------------------------------------------------------------------- answers
 
@@ -153,7 +158,8 @@ class OperationsPort:
 
     async def _metrics(self, _: web.Request) -> web.Response:
         """The node's, and those of the program: what is in Prometheus' own registry."""
-        text = generate_latest(REGISTRY) + generate_latest(self._registry)
+        families = collected(self._node_metrics)
+        text = await asyncio.get_running_loop().run_in_executor(self._encoders, rendered, families)
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE_LATEST})
 
     async def _members(self, _: web.Request) -> web.Response:
@@ -174,21 +180,32 @@ class OperationsPort:
         return await self._console(request)
 
     async def _entities(self, request: web.Request) -> web.Response:
-        type, after = request.match_info["type"], request.query.get("after", "")
-        streams = await self._node.store.streams(type, after=f"{type}/{after}" if after else "", limit=_PAGE)
-        return _json({"ids": [stream.partition("/")[2] for stream in streams], "more": len(streams) == _PAGE})
+        if "id" in request.query:
+            # Clients remove path segments such as "..", which is a valid id.
+            return await self._history(request)
+        type, after = _text(request.match_info["type"]), _text(request.query.get("after", ""))
+        streams = await self._node.store.streams(type, after=f"{type}/{after}" if after else "", limit=_PAGE_IDS)
+        return _json({"ids": [stream.partition("/")[2] for stream in streams], "more": len(streams) == _PAGE_IDS})
 
     async def _history(self, request: web.Request) -> web.Response:
-        type, id = request.match_info["type"], request.match_info["id"]
-        after = request.query.get("after", "0")
+        type, id = request.match_info["type"], request.match_info.get("id") or request.query["id"]
+        stream, after = _text(f"{type}/{id}"), request.query.get("after", "0")
         if not after.isascii() or not after.isdigit():
             raise Problem(400, "invalid-request", "The parameter after must be a version number, such as ?after=12.")
-        entity_type = self._node.entity_type(type)
-        entries = read_history(self._node.store, f"{type}/{id}", entity_type, after=int(after[:18]), limit=_PAGE // 10)
-        return _json({"events": [entry async for entry in entries]})
+        store, entity_type = self._node.store, self._node.entity_type(type)
+        try:
+            async with self._histories.turn():
+                page = await history_page(store, stream, entity_type, after=int(after[:18]), executor=self._encoders)
+        except (ConfigurationError, EventError) as error:
+            raise Problem(409, "unreadable-history", str(error)[:_DETAIL_MAX_CHARS]) from error
+        except TimeoutError as error:
+            raise Problem(504, "timeout", "Reading the history took too long. Use `actorkit history`.") from error
+        return web.Response(body=page, content_type="application/json")
 
-    async def _drain(self, _: web.Request) -> web.Response:
+    async def _drain(self, request: web.Request) -> web.Response:
         """Hands over the shards and ends the process."""
+        if "node" not in request.match_info:
+            self._check_unnamed_drain(request)
         if self._draining is None:
             self._draining = asyncio.create_task(end_process(self._node.leave, self._owner))
         return _json({"status": "leaving"})
@@ -205,11 +222,15 @@ async def listen_on(runner: web.AppRunner, address: str) -> str:
             raise
         await web.TCPSite(runner, host, 0).start()
     bound_host, bound_port = runner.addresses[0][:2]
-    return f"{_bracketed(bound_host)}:{bound_port}"
+    return f"{bracketed(bound_host)}:{bound_port}"
 
 
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
+def _text(given: str) -> str:
+    try:
+        given.encode()
+    except UnicodeEncodeError:
+        raise Problem(400, "invalid-request", "The URL is not UTF-8. Percent-encode types and ids.") from None
+    return given
 
 
 def _json(value: Any) -> web.Response:

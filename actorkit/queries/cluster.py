@@ -16,11 +16,11 @@ from actorkit.cluster.member import Member
 from actorkit.cluster.membership import present_members
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.operations.access import operator_token
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
 from actorkit.operations.members import MemberView
+from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
-__all__ = ["ClusterActivity", "MemberWatch", "NodeActivity", "Point", "drain_node", "operations_session", "percentile"]
+__all__ = ["ClusterActivity", "MemberWatch", "NodeActivity", "Point", "drain_node", "percentile"]
 
 _SILENT_S: Final = 3.0
 _SAMPLES_TIMEOUT_S: Final = 1.5
@@ -28,33 +28,13 @@ _DRAIN_TIMEOUT_S: Final = 10.0
 _decode_samples: Final = msgspec.json.Decoder(list[Sample]).decode
 
 
-def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSession:
-    """An HTTP client for the operations ports of this journal's nodes."""
-    headers = {"Authorization": f"Bearer {operator_token(store.secret)}"}
-    return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=timeout_s))
-
-
 async def drain_node(store: Store, member: MemberView) -> None:
     """Asks a node to hand over its shards and exit. Raises ``ConfigurationError`` if it does not accept."""
-    name, address = member.name, member.operations
-    if not address:
-        raise ConfigurationError(
-            f"Node {name} has no operations port. Start it with --operations, ACTORKIT_OPERATIONS or operations=, or "
-            "send it SIGTERM."
-        )
     try:
-        async with (
-            operations_session(store, _DRAIN_TIMEOUT_S) as session,
-            session.post(f"http://{address}/cluster/drain", allow_redirects=False) as response,
-        ):
-            if response.status != 200:
-                raise ConfigurationError(
-                    f"Node {name} responded with status {response.status}: {await response.text()}"
-                )
-    except (aiohttp.ClientError, TimeoutError) as error:
-        raise ConfigurationError(
-            f"Cannot reach node {name} at {address}: {error}. Check the address, or send the node SIGTERM."
-        ) from error
+        async with operations_session(store, _DRAIN_TIMEOUT_S) as session:
+            await ask_node(store, session, member, "POST", "/cluster/drain")
+    except NotAnswered as error:
+        raise ConfigurationError(f"{error} You can also send {member.name} SIGTERM.") from error
 
 
 class MemberWatch:
@@ -138,22 +118,17 @@ class ClusterActivity:
             await asyncio.gather(*(self._fetch(session, node) for node in self.nodes.values() if node.is_member))
 
     async def _fetch(self, session: aiohttp.ClientSession, node: NodeActivity) -> None:
-        after, address, problem = max(node.samples, default=0), node.member.operations, ""
+        after, problem = max(node.samples, default=0), ""
         samples: list[Sample] = []
         if self._local is not None and self._local[0] == node.member.incarnation:
             samples = self._local[1](after)
-        elif not address:
-            problem = "has no operations port"
         else:
             try:
-                async with session.get(
-                    f"http://{address}/cluster/activity?after={after}", allow_redirects=False
-                ) as got:
-                    if got.status == 200:
-                        samples = _decode_samples(await got.read())
-                    else:
-                        problem = "runs an older release" if got.status == 404 else f"answers with status {got.status}"
-            except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+                path = f"/cluster/activity?after={after}"
+                samples = _decode_samples(await ask_node(self._store, session, node.member, "GET", path))
+            except NotAnswered as error:
+                problem = error.summary
+            except (msgspec.MsgspecError, UnicodeDecodeError):
                 problem = "does not answer"
         node.problem = problem
         node.samples.update((sample.slot, sample) for sample in samples)

@@ -8,10 +8,10 @@ from typing import Final
 import structlog
 from aiohttp import web
 
-from actorkit.console.access import SESSION_S
 from actorkit.console.page import Page, Route, redirect
 from actorkit.console.rendering import ROOT
 from actorkit.operations.access import is_token, operator_token
+from actorkit.operations.sessions import SESSION_S
 
 __all__ = ["ROUTES"]
 

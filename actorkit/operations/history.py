@@ -1,0 +1,71 @@
+"""A page of an entity's history as JSON, bounded in bytes and built in pieces."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from concurrent.futures import Executor
+from typing import Any, Final
+
+import msgspec
+
+from actorkit.journal.protocols import Store
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.history import HistoryEntry, plain, read_history
+from actorkit.persistence.snapshots import encode_state
+
+__all__ = ["history_page"]
+
+_PAGE_EVENTS: Final = 100
+_PAGE_MAX_BYTES: Final = 4 << 20
+"""A page ends before the event that would take it past this size, unless that event is its first."""
+_ENTRY_MAX_BYTES: Final = 8 << 20
+
+
+async def history_page(
+    store: Store, stream: str, entity_type: EntityType | None, *, after: int, executor: Executor
+) -> bytes:
+    """The events after version ``after``, and whether more follow. Raises what ``read_history`` raises."""
+    loop, events, size_bytes, last = asyncio.get_running_loop(), list[msgspec.Raw](), 0, after
+    entries = read_history(store, stream, entity_type, after=after, limit=_PAGE_EVENTS, shown=lambda state: state)
+    try:
+        async for entry in entries:
+            # The state belongs to this request, and does not change until the next entry is read.
+            encoded, is_whole = await loop.run_in_executor(executor, _encoded, entry)
+            size_bytes += len(encoded)
+            if events and (size_bytes > _PAGE_MAX_BYTES or not is_whole):
+                break
+            events.append(msgspec.Raw(encoded))
+            last = entry.version
+            if size_bytes > _PAGE_MAX_BYTES or not is_whole:
+                break
+    finally:
+        if isinstance(entries, AsyncGenerator):
+            await entries.aclose()
+    more = bool(events and await store.read_stream(stream, after=last, limit=1))
+    return msgspec.json.encode({"events": events, "more": more})
+
+
+def _encoded(entry: HistoryEntry) -> tuple[bytes, bool]:
+    """An entry as JSON, and whether it is whole. One that is too large names its missing parts in ``omitted``."""
+    shown: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(entry, state=None))
+    omitted: list[str] = []
+    if entry.state is not None and _stored_bytes(entry.state) > _ENTRY_MAX_BYTES:
+        omitted.append("state")
+    elif entry.state is not None:
+        shown["state"] = plain(entry.state)
+    encoded = msgspec.json.encode({**shown, "omitted": omitted} if omitted else shown)
+    for name in ("state", "fields"):
+        if len(encoded) > _ENTRY_MAX_BYTES and name in shown:
+            omitted.append(name)
+            del shown[name]
+            encoded = msgspec.json.encode({**shown, "omitted": omitted})
+    return encoded, not omitted
+
+
+def _stored_bytes(state: Any) -> int:
+    """Measures a state much faster than converting it would. 0 if the state cannot be measured in this way."""
+    try:
+        return len(encode_state(state))
+    except ValueError:
+        return 0

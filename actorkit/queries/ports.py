@@ -1,0 +1,131 @@
+"""Requests to the operations ports of a journal's nodes.
+
+An address does not identify a node: every machine has a 127.0.0.1:9180, and a restarted node takes the old one's port.
+So each request names the incarnation that it is meant for, and any other node refuses it.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from typing import Final
+from urllib.parse import quote
+
+import aiohttp
+import msgspec
+
+from actorkit.cluster.member import Member
+from actorkit.cluster.membership import present_members
+from actorkit.errors import ConfigurationError
+from actorkit.journal.protocols import Store
+from actorkit.operations.access import is_local, operator_token
+from actorkit.operations.guard import ANSWER_MAX_BYTES
+from actorkit.operations.members import MemberView, members_of
+
+__all__ = ["NotAnswered", "ask_node", "operations_session"]
+
+_ADDRESS: Final = re.compile(r"([\w.-]+|\[[\w:.%]+\]):\d{1,5}", re.ASCII)
+_SERVED_BY: Final = re.compile(r'<p class="served">Served by (.*?)<br>')
+_DETAIL_MAX_CHARS: Final = 500
+_REACH_IT: Final = "Use the node's own machine, or start the node with an --operations address that others can reach."
+
+
+class NotAnswered(ConfigurationError):
+    """A node has not answered a request, or something else has."""
+
+    def __init__(self, message: str, summary: str) -> None:
+        super().__init__(message)
+        self.summary = summary
+        """A few words that follow the node's name in a table."""
+
+
+class _Problem(msgspec.Struct):
+    detail: str
+
+
+def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSession:
+    """An HTTP client for the operations ports of this journal's nodes."""
+    # With a foreign Origin, a node of another journal does not let this client view just because it is local.
+    headers = {"Authorization": f"Bearer {operator_token(store.secret)}", "Origin": "null"}
+    return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=timeout_s))
+
+
+async def ask_node(store: Store, session: aiohttp.ClientSession, member: MemberView, method: str, path: str) -> bytes:
+    """Sends a request that only ``member`` acts on, and returns the body of its answer. Raises ``NotAnswered``."""
+    name, address = member.name, member.operations
+    if not _ADDRESS.fullmatch(address):
+        raise NotAnswered(
+            f"Node {name} has no operations port. Start it with --operations, ACTORKIT_OPERATIONS or operations=.",
+            "has no operations port",
+        )
+    try:
+        status, body = await _request(session, method, f"http://{address}/nodes/{quote(member.incarnation, '')}{path}")
+        if status == 404:
+            await _identify_older_node(store, session, member)
+            status, body = await _request(session, method, f"http://{address}{path}")
+    except (aiohttp.ClientError, TimeoutError) as error:
+        reason = str(error) or "the request timed out"
+        advice = _REACH_IT if is_local(address) else "Check the address."
+        raise NotAnswered(f"Cannot reach node {name} at {address}: {reason}. {advice}", "does not answer") from error
+    if status == 200:
+        return body
+    if status in (401, 403):
+        raise _another_answers(member, "It does not accept this journal's token.")
+    if status == 421:
+        raise _another_answers(member, _detail(body))
+    summary = "runs an older release" if status == 404 else f"answers with status {status}"
+    raise NotAnswered(f"Node {name} responded with status {status}: {_detail(body)}", summary)
+
+
+async def _request(session: aiohttp.ClientSession, method: str, url: str) -> tuple[int, bytes]:
+    body = bytearray()
+    async with session.request(method, url, allow_redirects=False) as response:
+        async for chunk in response.content.iter_any():
+            body += chunk
+            if len(body) > ANSWER_MAX_BYTES:
+                raise aiohttp.ClientPayloadError(f"the answer exceeds {ANSWER_MAX_BYTES >> 20} MiB")
+    return response.status, bytes(body)
+
+
+def _detail(body: bytes) -> str:
+    try:
+        return msgspec.json.decode(body, type=_Problem).detail[:_DETAIL_MAX_CHARS]
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return "The answer is not that of an actorkit node."
+
+
+def _another_answers(member: MemberView, evidence: str) -> NotAnswered:
+    return NotAnswered(
+        f"Another process answers at {member.operations}, the address of node {member.name}. {evidence} {_REACH_IT}",
+        "has an address at which another process answers",
+    )
+
+
+async def _identify_older_node(store: Store, session: aiohttp.ClientSession, member: MemberView) -> None:
+    """Raises ``NotAnswered`` unless ``member`` is the one that answers at its address.
+
+    A node of 0.2.0 does not check whom a request is meant for. Its console shows its name. If the console is off, no
+    other member may have the address.
+    """
+    others = [each for _, each in await present_members(store) if each.node.incarnation != member.incarnation]
+    rivals = sorted(each.node.name for each in others if _may_answer_at(each, member.operations))
+    _, page = await _request(session, "GET", f"http://{member.operations}/console/sign-in")
+    if served := _SERVED_BY.search(page.decode(errors="replace")):
+        if (answering := html.unescape(served[1])) != member.name:
+            raise _another_answers(member, f"It is node {answering[:_DETAIL_MAX_CHARS]}.")
+        rivals = [name for name in rivals if name == member.name]
+    if rivals:
+        raise NotAnswered(
+            f"Nodes {member.name} and {rivals[0]} both have the address {member.operations}. The one that answers here "
+            "runs an older release, which does not say who it is.",
+            "shares its address with another node",
+        )
+
+
+def _may_answer_at(member: Member, address: str) -> bool:
+    (view,) = members_of([member]).members
+    announced = member.labels.get("operations", "")
+    if announced.rpartition(":")[2] != address.rpartition(":")[2]:
+        return False
+    is_everywhere = view.operations != announced
+    return view.operations == address or (is_local(address) and (is_everywhere or is_local(announced)))
