@@ -60,6 +60,8 @@ _LANES_MAX: Final = 1_000
 _MEANWHILE_MAX: Final = 100_000
 """The most lanes and reminders whose changes are noted during one read. Others may be tried twice, or wait until all
 are looked at."""
+_FAILING_MAX: Final = 10_000
+"""The most failing deliveries that are counted."""
 _AWAY_MAX_S: Final = 10.0
 """The longest wait before an absent receiver is tried again."""
 _TRIES_OF_UNREADABLE: Final = 6
@@ -91,6 +93,8 @@ class Relay:
         """The deliveries that have no answer."""
         self._waiting: dict[int, dict[tuple[str, str], int]] = {}
         """The rough number of unhandled messages, by shard and lane, for a bounded number of lanes."""
+        self._failing: dict[Key, tuple[int, int]] = {}
+        """Deliveries whose last attempt failed here, each with its shard and the time by which the next has ended."""
         self._timer: asyncio.TimerHandle | None = None
         self._wake_us = _NEVER_US
         self._reading = False
@@ -120,6 +124,12 @@ class Relay:
     def under_way(self) -> int:
         """The number of deliveries that have no answer yet."""
         return len(self._under_way)
+
+    @property
+    def failing(self) -> int:
+        """The number of lanes and reminders whose last attempt on this node failed. Any thread may read it."""
+        now_us, shards = self._clock.wall_us(), self._region.shards
+        return sum(until_us > now_us and shards[shard].epoch != 0 for shard, until_us in list(self._failing.values()))
 
     # --------------------------------------------------------------------------------------------------- what is due
 
@@ -216,6 +226,10 @@ class Relay:
         """Looks at all shards, since others may set rows too, as when a refused message is retried."""
         if self._closed:
             return
+        if self._failing:
+            # A reminder may have been cancelled, or a shard may have moved.
+            now_us = self._clock.wall_us()
+            self._failing = {key: each for key, each in self._failing.items() if each[1] > now_us}
         for shard in self._next_us:
             self._next_us[shard] = 0
         for shard, waiting in self._waiting.items():
@@ -307,6 +321,8 @@ class Relay:
         if error is not None:
             self._put_off(due, error)
             return
+        if self._failing:
+            self._failing.pop((due.stream, due.name, due.lane), None)
         self.delivered += len(due.calls)
         if due.at_us:
             self.delay_seconds.observe(max(self._clock.wall_us() - due.at_us, 0) / 1e6)
@@ -338,6 +354,8 @@ class Relay:
         longest_s = settings.redelivery_max_s if isinstance(error, HandlerFailed) else away_s
         delay_s = backoff_s(tries, settings.redelivery_first_s, longest_s)
         at_us = self._clock.wall_us() + int(delay_s * 1e6)
+        if (key := (due.stream, due.name, due.lane)) in self._failing or len(self._failing) < _FAILING_MAX:
+            self._failing[key] = due.shard, at_us + int(2 * settings.delivery_deadline_s * 1e6)
         _log.warning("courier.not_delivered", what=str(due.name), sender=due.stream, why=str(error), again_in_s=delay_s)
         if (watch := stall_watch(self._loop)) is not None:
             what = f"message from {due.stream} to {due.name}" if due.lane else f"reminder {due.name!r} of {due.stream}"
