@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.identity import identity_of
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import InboxStore, KeptStore, Row, ShardStatus
 
@@ -61,8 +62,8 @@ async def copy_journal(
         )
     shards = await source.status()
     await _begin(source, target)
-    # The copy has all records in its database, so it has no archive.
-    features = await source.features() - {"archive"}
+    # The copy has all records in its database, so it has no archive, and its gaps are plain rows.
+    features = await source.features() - {"archive", "packing"}
     for feature in sorted(features):
         await target.use_feature(feature)
     removes = not features.isdisjoint({"deletion", "retention"})
@@ -94,7 +95,7 @@ async def copy_journal(
         )
     await target.add_rows("head", [(shard.shard, shard.head) for shard in shards])
     await target.add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
-    await target.add_rows("meta", [(b"generation", source.generation + 1)])
+    await target.add_rows("meta", [(b"identity", identity_of(source)), (b"generation", source.generation + 1)])
     return True
 
 
