@@ -10,7 +10,15 @@ import click
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.journal.protocols import Store
-from actorkit.queries.lineage import EVENTS_DEFAULT, EVENTS_MAX, Lineage, TraceEvent, TraceNode, read_lineage
+from actorkit.queries.lineage import (
+    EVENTS_DEFAULT,
+    EVENTS_MAX,
+    Lineage,
+    TraceEvent,
+    TraceNode,
+    read_lineage,
+    why_not_found,
+)
 
 __all__ = ["trace"]
 
@@ -27,22 +35,25 @@ _FIELDS_MAX_CHARS: Final = 160
     metavar="N",
     help="Read at most N events. Nearer effects come first.",
 )
+@click.option("--request", "is_request", is_flag=True, help="Take ID as a request, even if an entity has that name.")
 @as_json
 @journal_option
-def trace(id: str, limit: int, as_json: bool, journal: str) -> None:
+def trace(id: str, limit: int, is_request: bool, as_json: bool, journal: str) -> None:
     """Show the causes and effects of a request or event.
 
     ID is the request of actorkit.context(request=...), an event such as Order/o-1/3, an entity (for its newest event)
-    or a run (for its start). The tree follows messages, reminders and workflow runs across all nodes.
+    or a run (for its start). The tree follows messages, reminders and workflow runs across all nodes. Notes below
+    it say what may be missing, such as archived commands.
     """
 
     async def show(store: Store) -> None:
-        lineage = await read_lineage(store, id, limit=limit)
+        lineage = await read_lineage(store, id, limit=limit, is_request=is_request)
         if lineage is None:
-            raise click.ClickException(
-                f"The journal has no event, entity, run or request {id!r}. An event is TYPE/ID/VERSION. A request is "
-                "found if a command has stored something inside actorkit.context(request=...) that is not archived."
+            problem = (
+                f"Found no event, entity, run or request {id!r}. An event is TYPE/ID/VERSION. A request is found if a "
+                "command has stored something inside actorkit.context(request=...)."
             )
+            raise click.ClickException(" ".join([problem, *await why_not_found(store)]))
         click.echo(printable_json(lineage) if as_json else "\n".join(map(printable, _lines(lineage))))
 
     with_journal(journal, show)
@@ -52,7 +63,9 @@ def _lines(lineage: Lineage) -> Iterator[str]:
     context: Mapping[str, str] = {}
     if lineage.causes or lineage.earlier_cause:
         yield "Caused by:"
-        if lineage.earlier_cause:
+        if lineage.earlier_cause_is_gone:
+            yield f"  ... {lineage.earlier_cause}, which retention has removed or a restore has lost"
+        elif lineage.earlier_cause:
             yield f"  ... {lineage.earlier_cause} and its causes"
         for cause in lineage.causes:
             yield from _tree(cause, context, "  ", "  ")
@@ -63,6 +76,9 @@ def _lines(lineage: Lineage) -> Iterator[str]:
     if lineage.truncated:
         yield ""
         yield "The tree is incomplete. Raise --limit, or trace one of its events."
+    if lineage.notes:
+        yield ""
+        yield from (f"Note: {note}" for note in lineage.notes)
 
 
 def _tree(node: TraceNode, outer: Mapping[str, str], first: str, rest: str) -> Iterator[str]:

@@ -12,17 +12,19 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from actorkit.console.access import Session, Signer
 from actorkit.console.rendering import templates, url
 from actorkit.console.source import Source
 from actorkit.errors import InvalidId
 from actorkit.ids import PersistenceId
+from actorkit.operations.sessions import Session, Signer
 
 __all__ = ["Page", "PageError", "Route", "json_response", "redirect"]
 
 _log = structlog.get_logger("actorkit.console")
 _NUMBER_MAX_DIGITS: Final = 18
 _LOGGED_AT_ONCE: Final = 100
+_HTML_MAX_CHARS: Final = 4 << 20
+_INDENTED_MAX_BYTES: Final = 1 << 16
 _NOTICES: Final = {
     "retry": "The run is being retried.",
     "signal": "The signal was sent.",
@@ -58,7 +60,10 @@ class Route(NamedTuple):
 
 
 def json_response(value: object) -> web.Response:
-    return web.Response(body=msgspec.json.format(msgspec.json.encode(value)), content_type="application/json")
+    body = msgspec.json.encode(value)
+    # Indentation can make a deeply nested value many times larger.
+    body = msgspec.json.format(body) if len(body) <= _INDENTED_MAX_BYTES else body
+    return web.Response(body=body, content_type="application/json")
 
 
 def redirect(location: str) -> web.Response:
@@ -138,5 +143,10 @@ class Page:
 
     def render(self, template: str, /, status: int = 200, **values: Any) -> web.Response:
         notice = _NOTICES.get(self.text("done"), "")
-        html = templates().get_template(template).render(page=self, notice=notice, **values)
-        return web.Response(status=status, text=html, content_type="text/html")
+        pieces, chars = list[str](), 0
+        for piece in templates().get_template(template).generate(page=self, notice=notice, **values):
+            pieces.append(piece)
+            chars += len(piece)
+            if chars > _HTML_MAX_CHARS:
+                raise PageError(413, "The page is too large", "Narrow the search, or use the command line.")
+        return web.Response(status=status, text="".join(pieces), content_type="text/html")

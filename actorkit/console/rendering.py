@@ -14,12 +14,14 @@ from markupsafe import Markup, escape
 
 from actorkit._util.terminal import printable
 from actorkit.console.charts import sparkline
-from actorkit.console.tree import brief, excerpt_of, path_text
+from actorkit.console.tree import brief, excerpt_of, path_text, shortened
+from actorkit.ids import link_time_us
 
 __all__ = ["ROOT", "counted", "duration", "number", "templates", "url"]
 
 ROOT: Final = "/console"
 _LINES_MAX_CHARS: Final = 20_000
+_NAME_MAX_CHARS: Final = 1_200
 _UNITS: Final = ((86_400.0, "d"), (3600.0, "h"), (60.0, "min"), (1.0, "s"), (1e-3, "ms"))
 _TONES: Final = {
     "ok": ("done", "up"),
@@ -63,10 +65,22 @@ def _utc(time: datetime, milliseconds: bool = False) -> str:
     return time.astimezone(UTC).isoformat(" ", "milliseconds" if milliseconds else "seconds").removesuffix("+00:00")
 
 
-def _lines(text: str) -> Markup:
+def _lines(text: str, limit: int = _LINES_MAX_CHARS) -> Markup:
     """Text of several lines, for ``pre`` and ``textarea``."""
-    shortened = text if len(text) <= _LINES_MAX_CHARS else f"{text[:_LINES_MAX_CHARS]}… ({len(text):,} characters)"
-    return _whole(shortened)
+    return _whole(text if len(text) <= limit else f"{text[:limit]}… ({len(text):,} characters)")
+
+
+def _visible(name: str, limit: int = _NAME_MAX_CHARS) -> str:
+    """An id or a key. It is quoted if it is empty, or begins or ends with a character that cannot be seen."""
+    text = shortened(printable(name), limit)
+    if text and not any(map(_is_invisible, (text[0], text[-1]))):
+        return text
+    shown = (ascii(each)[1:-1] if _is_invisible(each) else each for each in text)
+    return f'"{"".join(shown)}"'
+
+
+def _is_invisible(character: str) -> bool:
+    return character == " " or not character.isprintable()
 
 
 def _whole(text: str) -> Markup:
@@ -112,7 +126,8 @@ def templates() -> jinja2.Environment:
         sparkline=sparkline,
         tone=_tone,
         utc=_utc,
+        visible=_visible,
         whole=_whole,
     )
-    tables.globals.update(url=url, UNSET=msgspec.UNSET)
+    tables.globals.update(url=url, link_time_us=link_time_us, UNSET=msgspec.UNSET)
     return environment

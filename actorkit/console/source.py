@@ -27,12 +27,12 @@ from actorkit.workflow.runner import Runner
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-__all__ = ["Client", "Host", "Source", "first_of"]
+__all__ = ["CHECKED_MAX", "Client", "Host", "Source", "first_of"]
 
 T = TypeVar("T")
 
-_CHECKED_MAX: Final = 1_000
-"""The most schedules, and the most limits, that the overview checks for problems."""
+CHECKED_MAX: Final = 1_000
+"""The most schedules, and the most limits, that the overview checks. One more is read, to notice a cut."""
 
 
 async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
@@ -87,8 +87,8 @@ class Source:
         self.entity_counts = Cached(lambda: count_entities(store))
         self.run_counts = Cached(lambda: count_runs(store))
         self.backlog = Cached(lambda: browser_of(store).backlog(time.time_ns() // 1000))
-        self.schedules = Cached(lambda: first_of(list_schedules(store), _CHECKED_MAX))
-        self.limits = Cached(lambda: first_of(list_limits(store), _CHECKED_MAX), reuse_max_s=30.0)
+        self.schedules = Cached(lambda: first_of(list_schedules(store), CHECKED_MAX + 1))
+        self.limits = Cached(lambda: first_of(list_limits(store), CHECKED_MAX + 1), reuse_max_s=30.0)
         self.projections = Cached(LagWatch(store, host.databases).read, reuse_max_s=10.0)
 
     def changed(self) -> None:

@@ -9,14 +9,17 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.errors import EventError
+from actorkit.errors import EventError, JournalCorrupt
+from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.persistence.known_forms import modules_of
+from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import Metadata, decode_metadata
-from actorkit.queries.fields import FieldChange, field_changes, size_of
+from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.values import decoded, microseconds_of, time_of
 from actorkit.workflow.declaration import Workflow
@@ -31,14 +34,13 @@ __all__ = [
     "entity_ids",
     "find_entities",
     "read_timeline",
+    "stream_types",
     "timeline_event",
     "version_at",
     "workflow_names",
 ]
 
 _IDS_AT_ONCE: Final = 10_000
-_COMPARED_MAX_BYTES: Final = 4 << 20
-"""The total size of the states that one timeline compares. Each comparison reads the whole state."""
 
 
 class EntityTypeCount(msgspec.Struct, frozen=True):
@@ -77,15 +79,24 @@ class Timeline(msgspec.Struct):
 
     events: list[TimelineEvent]
     state: Any = None
-    """The state object; ``None`` without the entity's class, or after an ``error``."""
+    """The state object; ``None`` without the entity's class, after an ``error``, or if it ``is_removed``."""
     error: EventError | None = None
     """Set if the class cannot apply an event up to that version."""
+    kept_from: int = 0
+    """Set if some of the events that were asked for are gone: the first version that the journal has."""
+    is_removed: bool = False
+    """True if retention has removed events that the state at this version needs."""
 
 
 async def workflow_names(store: Store) -> set[str]:
     """The types whose streams are workflow runs."""
     forms = await store.read_forms()
     return {type for type in {form.type for form in forms.forms} if Workflow.__module__ in modules_of(type, forms)}
+
+
+async def stream_types(store: Store) -> set[str]:
+    """The types that programs have declared in this journal, workflows included."""
+    return {form.type for form in (await store.read_forms()).forms}
 
 
 async def count_entities(store: Store) -> list[EntityTypeCount]:
@@ -120,7 +131,9 @@ async def find_entities(
 async def version_at(store: Store, entity: str, time: datetime | None = None) -> int:
     """The version that an entity had at a time, or has now; 0 if it had no events."""
     if time is None:
-        return await last_sequence(store, entity)
+        # The newest event of a stream is never only in the archive.
+        with recent_events_only():
+            return await last_sequence(store, entity)
     return await last_sequence(store, entity, until_us=microseconds_of(time))
 
 
@@ -129,29 +142,58 @@ async def read_timeline(
 ) -> Timeline:
     """The state at ``version``, and up to ``events`` events that end there.
 
-    With a large state, only the newest of these events come with their changes; the last one always does.
+    With a large state, only the newest of these events come with their changes, and beyond 4 MiB none does.
     """
     first = max(version - events, 0)
-    records = [each for each in await store.read_stream(entity, after=first, limit=events) if each.sequence <= version]
-    timeline = Timeline([timeline_event(record, entity_type) for record in records])
-    if entity_type is None:
+    found = await store.read_stream(entity, after=first, limit=max(version - first, 1))
+    records, timeline = [each for each in found if each.sequence <= version], Timeline([])
+    if found and found[0].sequence > first + 1:
+        timeline.kept_from, timeline.is_removed = found[0].sequence, not records
+    for record in records:
+        timeline.events.append(timeline_event(record, entity_type))
+        await asyncio.sleep(0)
+    if entity_type is None or timeline.is_removed:
         return timeline
     try:
-        state = await replayer.state_at(entity_type, entity, first)
-        compared = max(1, _COMPARED_MAX_BYTES // size_of(state))
-        before = None
-        for record, event in zip(records, timeline.events, strict=True):
-            if before is None and version - record.sequence < compared:
-                before = plain(state)
-            apply_record(entity_type, state, record)
-            if before is not None:
-                after = plain(state)
-                event.changes, before = field_changes(before, after, state), after
-                await asyncio.sleep(0)
+        # The state before the first event that retention has kept is not known.
+        skipped = 1 if records and records[0].sequence > 1 and not await _has_state(store, records[0]) else 0
+        state = await replayer.state_at(entity_type, entity, records[0].sequence + skipped - 1 if records else 0)
+        await _apply_and_compare(entity_type, state, records[skipped:], timeline.events[skipped:])
         timeline.state = state
     except EventError as error:
         timeline.error = error
+    except JournalCorrupt:
+        # Retention removes a long history piece by piece, up to a later checkpoint or deletion.
+        if await newest_origin(store, entity, None, None) <= version:
+            raise
+        timeline.is_removed = True
     return timeline
+
+
+async def _has_state(store: Store, record: Recorded) -> bool:
+    """False if the record replaces the state, and the event before it is gone."""
+    if record.type not in ORIGIN_NAMES:
+        return True
+    found = await store.read_stream(record.stream, after=record.sequence - 2, limit=1)
+    return bool(found) and found[0].sequence < record.sequence
+
+
+async def _apply_and_compare(
+    entity_type: EntityType, state: Any, records: list[Recorded], events: list[TimelineEvent]
+) -> None:
+    size_bytes, before = size_of(state), None
+    for left, record, event in zip(range(len(records), 0, -1), records, events, strict=True):
+        if left * size_bytes > STATE_MAX_BYTES:
+            before = None
+        elif before is None:
+            before = plain(state)
+        apply_record(entity_type, state, record)
+        if before is not None or (left == 2 and size_bytes <= STATE_MAX_BYTES):
+            size_bytes = size_of(state)
+        if before is not None and size_bytes <= STATE_MAX_BYTES:
+            after = plain(state)
+            event.changes, before = field_changes(before, after, state), after
+        await asyncio.sleep(0)
 
 
 def apply_record(entity_type: EntityType, state: Any, record: Recorded) -> None:

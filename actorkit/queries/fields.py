@@ -12,10 +12,12 @@ from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
 
-__all__ = ["CHANGES_MAX", "FieldChange", "field_changes", "members", "size_of"]
+__all__ = ["CHANGES_MAX", "STATE_MAX_BYTES", "FieldChange", "field_changes", "members", "size_of"]
 
 CHANGES_MAX: Final = 50
 """The most changes that one comparison lists."""
+STATE_MAX_BYTES: Final = 4 << 20
+"""A larger state is not compared or converted whole, because the event loop would be blocked for too long."""
 _UNKNOWN_SIZE_BYTES: Final = 1 << 20
 
 
@@ -37,7 +39,7 @@ def field_changes(before: Any, after: Any, state: Any) -> list[FieldChange]:
 
 def members(value: Any) -> dict[Any, Any] | list[Any] | None:
     """The fields, entries or elements of a value, without copying them; ``None`` for a scalar."""
-    if isinstance(value, Sealed):
+    if isinstance(value, Sealed) or type(value) is str:
         return None
     if isinstance(value, msgspec.Struct):
         named = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)

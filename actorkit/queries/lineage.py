@@ -13,15 +13,27 @@ from typing import Final
 
 import msgspec
 
+from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
-from actorkit.journal.browsing import browser_of, last_sequence
+from actorkit.journal.archive.loading import recent_events_only
+from actorkit.journal.browsing import PendingRow, browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import TraceEvent, TraceNode, stored_node, unhandled_nodes
+from actorkit.queries.unseen import has_archived, has_removed
 from actorkit.workflow.records import Rewound, Signalled
 
-__all__ = ["DEPTH_MAX", "EVENTS_DEFAULT", "EVENTS_MAX", "Lineage", "TraceEvent", "TraceNode", "read_lineage"]
+__all__ = [
+    "DEPTH_MAX",
+    "EVENTS_DEFAULT",
+    "EVENTS_MAX",
+    "Lineage",
+    "TraceEvent",
+    "TraceNode",
+    "read_lineage",
+    "why_not_found",
+]
 
 EVENTS_DEFAULT: Final = 1_000
 EVENTS_MAX: Final = 100_000
@@ -46,6 +58,10 @@ class Lineage(msgspec.Struct, frozen=True):
     """The id of the event before the chain, if the chain is too long or that event is not in the journal any more."""
     truncated: bool
     """True if a limit has cut off roots or children. ``TraceNode.truncated`` says where."""
+    notes: list[str] = []
+    """One sentence for each other reason why commands may be missing. Empty if the lineage is known to be complete."""
+    earlier_cause_is_gone: bool = False
+    """True if ``earlier_cause`` is not in the journal. Another event may have that id by now."""
 
     def walk(self) -> Iterator[tuple[int, TraceNode]]:
         """Yields each node of the tree with its depth, parents first."""
@@ -56,7 +72,9 @@ class Lineage(msgspec.Struct, frozen=True):
             stack += [(depth + 1, child) for child in reversed(node.children)]
 
 
-async def read_lineage(store: Store, id: str, *, limit: int = EVENTS_DEFAULT) -> Lineage | None:
+async def read_lineage(
+    store: Store, id: str, *, limit: int = EVENTS_DEFAULT, is_request: bool = False
+) -> Lineage | None:
     """Reads the lineage of an event or a request.
 
     Args:
@@ -64,12 +82,14 @@ async def read_lineage(store: Store, id: str, *, limit: int = EVENTS_DEFAULT) ->
         id: An event (``Order/o-1/3``), an entity (its newest event), a run (its start), or the ``request`` of
             ``actorkit.context``. They are tried in this order.
         limit: The most events in the tree. Nearer ones come first.
+        is_request: Take the id as a request, even if an event or an entity has the same name.
 
     Returns:
-        The lineage, or ``None`` if the journal has nothing with this id.
+        The lineage, or ``None`` if nothing with this id is found. See ``why_not_found``.
 
     Raises:
         ConfigurationError: A PostgreSQL journal lacks the index; ``actorkit journal upgrade`` builds it.
+        JournalUnavailable: The journal, or the archive that has the event, cannot be read.
         ValueError: ``limit`` is not between 1 and 100,000.
     """
     if not 1 <= limit <= EVENTS_MAX:
@@ -78,7 +98,17 @@ async def read_lineage(store: Store, id: str, *, limit: int = EVENTS_DEFAULT) ->
         id.encode()
     except UnicodeEncodeError:
         return None
-    return await _Reader(store, await workflow_names(store), limit).read(id)
+    return await _Reader(store, await workflow_names(store), limit).read(id, is_request=is_request)
+
+
+async def why_not_found(store: Store) -> list[str]:
+    """The reasons why this journal may have had an id for which ``read_lineage`` finds nothing."""
+    reasons: list[str] = []
+    if await has_archived(store, since_us=0):
+        reasons.append("The journal has an archive, which is not searched for requests. Trace one of their events.")
+    if await has_removed(store, since_us=0):
+        reasons.append("Retention has removed records from the journal, and may have removed this one.")
+    return reasons
 
 
 class _Command(msgspec.Struct):
@@ -99,12 +129,18 @@ class _Reader:
         self._left = limit
         self._seen: set[tuple[int, int]] = set()
         self._truncated = False
+        self._cause_is_gone = False
+        self._notes: list[str] = []
 
-    async def read(self, id: str) -> Lineage | None:
+    async def read(self, id: str, *, is_request: bool) -> Lineage | None:
         causes: list[TraceNode] = []
-        earlier = ""
-        if (record := await self._named(id)) is not None:
+        # Nothing says when a request began, so any record that has left may have been one of its commands.
+        earlier, since_us = "", 0
+        if not is_request and (record := await self._named(id)) is not None:
             first = await self._first_of_command(record)
+            since_us = max(first.time_us - _CLOCK_SKEW_US, 0)
+            if not decode_metadata(first.metadata).stamp:
+                self._notes.append("The release that stored this event did not record causes and effects.")
             causes, earlier = await self._causes(first)
             events = await self._events_from(first, self._left + 1)
             roots = self._take(None, events, is_cut=False)
@@ -114,16 +150,32 @@ class _Reader:
         if not roots:
             return None
         await self._add_unhandled(await self._expand(roots))
-        return Lineage(id, causes, [root.node for root in roots], earlier, self._truncated)
+        if await has_archived(self._store, since_us=since_us):
+            self._notes.append(
+                "The archive is not searched: archived commands, and everything that they caused, are left out. "
+                "`actorkit history` shows the archived events of an entity or a run."
+            )
+        if await has_removed(self._store, since_us=since_us):
+            self._notes.append(
+                "Retention has removed records, such as those of finished runs. If any belong to this trace, they are "
+                "left out with everything that they caused."
+            )
+        nodes = [root.node for root in roots]
+        return Lineage(id, causes, nodes, earlier, self._truncated, self._notes, self._cause_is_gone)
 
     # ------------------------------------------------------------------------------------------------------- upwards
 
     async def _named(self, id: str) -> Recorded | None:
         if "/" not in id:
             return None
+        # The newest event of a stream is never only in the archive.
+        with recent_events_only():
+            newest = await last_sequence(self._store, id)
         if (record := await self._event(id)) is not None:
+            if newest:
+                self._notes.append(f"{id} is also the name of an entity or run. Its newest event is {id}/{newest}.")
             return record
-        after = 0 if self._is_run(id) else await last_sequence(self._store, id) - 1
+        after = 0 if self._is_run(id) else newest - 1
         return next(iter(await self._store.read_stream(id, after=after, limit=1)), None)
 
     async def _event(self, id: str) -> Recorded | None:
@@ -163,12 +215,21 @@ class _Reader:
     async def _causes(self, record: Recorded) -> tuple[list[TraceNode], str]:
         causes: list[TraceNode] = []
         while (origin := decode_metadata(record.metadata).origin) is not None and origin.parent:
-            parent = await self._event(origin.parent) if len(causes) < DEPTH_MAX else None
-            # After retention has removed a run, another run may have the same id and versions.
-            if parent is None or event_link(origin.parent, parent.time_us) != origin.link:
+            if len(causes) == DEPTH_MAX:
                 return causes[::-1], origin.parent
-            events = await self._events_from(parent, _PAGE_EVENTS)
-            causes.append(stored_node(events, is_run=self._is_run(parent.stream)))
+            try:
+                parent = await self._event(origin.parent)
+                # After a removal or a restore, another event may have the same id.
+                if parent is None or event_link(origin.parent, parent.time_us) != origin.link:
+                    self._cause_is_gone = True
+                    return causes[::-1], origin.parent
+                events = await self._events_from(parent, _PAGE_EVENTS + 1)
+            except JournalUnavailable as error:
+                self._notes.append(f"The cause {origin.parent} cannot be read now. {error}")
+                return causes[::-1], origin.parent
+            if len(events) > _PAGE_EVENTS:
+                self._notes.append(f"Only the first {_PAGE_EVENTS} events of the cause {origin.parent} are listed.")
+            causes.append(stored_node(events[:_PAGE_EVENTS], is_run=self._is_run(parent.stream)))
             record = parent
         return causes[::-1], ""
 
@@ -209,6 +270,10 @@ class _Reader:
         saves = (each for each in map(decode_metadata, (record.metadata for record in later)) if each.origin)
         origin = next((each.origin for each in saves if each.handler == "advance"), None)
         if origin is None:
+            if len(later) == _PAGE_EVENTS:
+                self._notes.append(
+                    f"What {signal.stream} did after its event {signal.sequence} was not found. Trace the run itself."
+                )
             return [], False
         stamp, limit = decode_metadata(signal.metadata).stamp, room + 1 + _PAGE_EVENTS
         found = await self._browser.linked(origin.link, since_us=signal.time_us - _CLOCK_SKEW_US, limit=limit)
@@ -243,8 +308,17 @@ class _Reader:
         streams = [
             stream for stream in dict.fromkeys(node.entity for node in nodes.values()) if not self._is_run(stream)
         ]
-        pending = [row for stream in streams for row in await self._browser.outgoing(stream, limit=_PENDING_MAX)]
-        rejected = await self._store.read_refused(after=0, limit=_REJECTED_MAX)
+        pending: list[PendingRow] = []
+        for stream in streams:
+            rows = await self._browser.outgoing(stream, limit=_PENDING_MAX + 1)
+            pending += rows
+            if len(rows) > _PENDING_MAX:
+                self._notes.append(
+                    f"Only {_PENDING_MAX:,} of the pending messages and reminders of {stream} were searched."
+                )
+        rejected = await self._store.read_refused(after=0, limit=_REJECTED_MAX + 1)
+        if len(rejected) > _REJECTED_MAX:
+            self._notes.append(f"Only the oldest {_REJECTED_MAX:,} dead letters were searched.")
         for parent_id, child in unhandled_nodes(pending, rejected, nodes):
             parent = nodes[parent_id]
             if self._left:

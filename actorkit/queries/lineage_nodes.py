@@ -8,15 +8,17 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from actorkit.errors import EventError
 from actorkit.journal.browsing import PendingRow
 from actorkit.journal.protocols import Recorded, RefusedCall
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
 from actorkit.queries.values import decoded, time_of
 from actorkit.workflow.history import RunHistory
 from actorkit.workflow.outcomes import decode_outcomes, stored_refusal
-from actorkit.workflow.records import Began, Ended, NotUndone, RunHeld, Signalled, Superseded, Told, Waits
+from actorkit.workflow.records import Began, Ended, NotUndone, Rewound, RunHeld, Signalled, Superseded, Told, Waits
 
 __all__ = ["TraceEvent", "TraceNode", "stored_node", "unhandled_nodes"]
 
@@ -67,10 +69,9 @@ def stored_node(records: Sequence[Recorded], *, is_run: bool) -> TraceNode:
     first, outcome = records[0], records[-1].outcome
     metadata = decode_metadata(first.metadata)
     rejection = None if outcome is None else decode_outcome(outcome).rejection()
+    described = _of_run(records) if is_run else ((each, _fields(each.payload)) for each in records if each.type)
     events = [
-        TraceEvent(f"{record.stream}/{record.sequence}", record.sequence, record.type, fields)
-        for record in records
-        if record.type and (fields := _of_run(record) if is_run else _fields(record.payload)) is not None
+        TraceEvent(f"{each.stream}/{each.sequence}", each.sequence, each.type, shown) for each, shown in described
     ]
     return TraceNode(
         id=f"{first.stream}/{first.sequence}" if first.sequence else "",
@@ -131,32 +132,46 @@ def _via(metadata: Metadata, *, is_run: bool) -> Via:
 
 
 def _fields(payload: bytes) -> Any:
-    return decoded(payload) if len(payload) <= _FIELDS_MAX_BYTES else f"{len(payload):,} bytes"
+    return decoded(payload, max_bytes=_FIELDS_MAX_BYTES)
 
 
-def _of_run(record: Recorded) -> dict[str, Any] | None:
-    """Summarizes an event of a run; ``None`` for bookkeeping."""
-    try:
-        match _run_codec.decode(record.type, record.version, record.payload):
-            case Began(arguments=arguments) | Superseded(arguments=arguments):
-                return {"arguments": _fields(arguments)}
-            case Told(count=count, outcomes=outcomes) if count:
-                steps = [outcome.key for outcome in decode_outcomes(outcomes) if outcome.number and outcome.name]
-                return {"steps": steps} if steps else None
-            case Signalled(name=name):
-                return {"signal": name or "cancel"}
-            case Waits(waiting_for=waiting_for) if waiting_for:
-                return {"for": list(waiting_for)}
-            case RunHeld(why=why):
-                return {"why": why}
-            case NotUndone(step=step, why=why):
-                return {"step": step, "why": why}
-            case Ended(refusal=refusal) if refusal:
-                return {"rejection": str(stored_refusal(refusal))}
-            case Ended(result=result):
-                return {"result": _fields(result) if result else None}
-            case _:
-                return None
-    except UNDECODABLE:
-        # The last piece of outcomes that span several events.
-        return {}
+def _of_run(records: Iterable[Recorded]) -> Iterator[tuple[Recorded, Any]]:
+    """Summarizes the events of a run, except for bookkeeping."""
+    pieces = b""
+    for record in records:
+        try:
+            event = _run_codec.decode(record.type, record.version, record.payload) if record.type else None
+            if isinstance(event, Told):
+                # Large outcomes span several events.
+                pieces += event.outcomes
+                outcomes, pieces = (decode_outcomes(pieces), b"") if event.count else ([], pieces)
+                if steps := [outcome.key for outcome in outcomes if outcome.number and outcome.name]:
+                    yield record, {"steps": steps}
+            elif (summary := _summary(event)) is not None:
+                yield record, summary
+        except (*UNDECODABLE, EventError):
+            yield record, _fields(record.payload)
+
+
+def _summary(event: object) -> dict[str, Any] | None:
+    match event:
+        case Began(arguments=arguments) | Superseded(arguments=arguments):
+            return {"arguments": _fields(arguments)}
+        case Signalled(name=name):
+            return {"signal": name or "cancel"}
+        case Waits(waiting_for=waiting_for) if waiting_for:
+            return {"for": list(waiting_for)}
+        case RunHeld(why=why):
+            return {"why": why}
+        case Rewound(keep=keep):
+            return {"outcomes_kept": keep}
+        case NotUndone(step=step, why=why):
+            return {"step": step, "why": why}
+        case Ended(refusal=refusal) if refusal:
+            return {"rejection": str(stored_refusal(refusal))}
+        case Ended(result=result):
+            return {"result": _fields(result) if result else None}
+        case Deleted():
+            return {}
+        case _:
+            return None

@@ -1,31 +1,39 @@
-"""Turns the events of one workflow run into a timeline for people. It needs neither the workflow's code nor a node."""
+"""Turns the events of one workflow run into a timeline for people. It needs neither the workflow's code nor a node.
+
+The timeline has only what the history records. It infers no duration from a neighbour, and no compensation from a name.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from datetime import datetime
+from collections.abc import Container
+from datetime import datetime, timedelta
 from typing import Any, Final, Literal
 
 import msgspec
 
+from actorkit.errors import ConfigurationError, StepFailed
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.persistence.recovery import recover
-from actorkit.queries.entities import workflow_names
+from actorkit.queries.entities import stream_types, workflow_names
 from actorkit.queries.values import decoded, time_of
 from actorkit.workflow import records
 from actorkit.workflow.history import RunHistory
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
-from actorkit.workflow.records import Phase, RunState
+from actorkit.workflow.records import RunState
 
 __all__ = ["RunEntry", "RunTimeline", "read_run"]
 
 _PAGE_EVENTS: Final = 1_000
+_TURN_BYTES: Final = 4 << 20
+"""After decoding this much, other tasks get a turn."""
 _RUNS: Final = entity_type_of(RunHistory)
 _SIGNAL: Final = "signal "
 _CHILD_END: Final = " ends"
+_RELAYED: Final = " relayed"
 
 Kind = Literal["run", "step", "compensation", "child", "signal", "timer", "attempt", "wait", "output"]
 Tone = Literal["", "ok", "warning", "error"]
@@ -37,12 +45,15 @@ class RunEntry(msgspec.Struct):
     kind: Kind
     title: str
     time: datetime
+    """When a wait began, or anything else ended."""
     status: str = ""
     tone: Tone = ""
     since: datetime | None = None
-    """For a step: when the run's previous step finished. The journal does not record when a step began."""
-    value: Any = msgspec.UNSET
-    """The arguments, reply, signal value or result."""
+    """The beginning of ``took``."""
+    took: timedelta | None = None
+    """The duration of a step's last attempt, or of a wait. ``None`` if the history does not have it."""
+    stored: bytes | None = None
+    """The ``value`` as MessagePack. A long run has many, and few are looked at."""
     error: str = ""
     note: str = ""
     key: str = ""
@@ -52,7 +63,12 @@ class RunEntry(msgspec.Struct):
     metadata: Metadata | None = None
     """Set if a caller outside the run caused the entry."""
     is_dropped: bool = False
-    """True if a rewind has dropped the step."""
+    """True if a rewind has dropped the step or the output."""
+
+    @property
+    def value(self) -> Any:
+        """The arguments, reply, signal value or result; ``UNSET`` for an entry of another kind."""
+        return msgspec.UNSET if self.stored is None else decoded(self.stored)
 
 
 class RunTimeline(msgspec.Struct):
@@ -63,108 +79,161 @@ class RunTimeline(msgspec.Struct):
     entries: list[RunEntry]
     version: int
     """The last event of this history."""
+    has_old_steps: bool = False
+    """True if some steps were stored without their durations and without marks on compensations."""
 
 
 async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTimeline | None:
-    """The newest history of a run, or the one that includes event ``until``. Returns ``None`` if there is none."""
+    """The newest history of a run, or the one that includes event ``until``, up to that event.
+
+    Returns ``None`` if there is none, or if retention has removed any part of it.
+    """
     workflows = await workflow_names(store)
     if run.partition("/")[0] not in workflows:
         return None
-    recovery = await recover(store, _RUNS, run, page_events=_PAGE_EVENTS, max_sequence=until)
+    try:
+        recovery = await recover(store, _RUNS, run, page_events=_PAGE_EVENTS, max_sequence=until)
+    except ConfigurationError:  # retention has removed that event
+        return None
     state: RunState = recovery.state
     if not state.began_at:
         return None
-    builder, after = _Builder(workflows), state.began_at - 1
+    builder, after, size_bytes = _Builder(workflows, await stream_types(store)), state.began_at - 1, 0
     while after < recovery.sequence:
         page = await store.read_stream(run, after=after, limit=min(_PAGE_EVENTS, recovery.sequence - after))
-        if not page:
-            break
+        if not page or page[-1].sequence != after + len(page):
+            return None
         for record in page:
             if record.type:
                 builder.add(record, _RUNS.codec.decode(record.type, record.version, record.payload))
+            size_bytes += len(record.payload)
+            if size_bytes >= _TURN_BYTES:
+                size_bytes = 0
+                await asyncio.sleep(0)
         after = page[-1].sequence
         await asyncio.sleep(0)
-    builder.mark_compensations(state)
-    return RunTimeline(state, sorted(builder.entries, key=lambda entry: entry.time), recovery.sequence)
+    entries = sorted(builder.entries, key=lambda entry: entry.time)
+    return RunTimeline(state, entries, recovery.sequence, builder.has_old_steps)
 
 
 class _Builder:
-    def __init__(self, workflows: set[str]) -> None:
+    def __init__(self, workflows: Container[str], types: Container[str]) -> None:
         self._workflows = workflows
+        self._types = types
         self.entries: list[RunEntry] = []
-        self._outcomes: list[RunEntry] = []
-        """The entries of the outcomes that no rewind has dropped."""
+        self.has_old_steps = False
+        self._outcomes: list[tuple[RunEntry, str]] = []
+        """The entries of the outcomes that no rewind has dropped, each with the step that it compensates."""
+        self._steps: dict[str, RunEntry] = {}
+        """The finished steps since the last rewind, by key."""
         self._pieces = b""
         self._failed: dict[str, tuple[int, int]] = {}
-        self._compensations: dict[str, str] = {}
         self._newest_compensations: tuple[str, dict[str, str]] = ("", {})
         """A command's id, and the compensations that it stored."""
-        self._called: dict[str, str] = {}
-        self._previous: datetime | None = None
+        self._wait: RunEntry | None = None
+        self._outputs: dict[str, list[tuple[int, int, RunEntry]]] = {}
+        """For each channel, the entries that a rewind can still cut, with their first offset and the one after them."""
 
     def add(self, record: Recorded, event: object) -> None:
         time, metadata = time_of(record.time_us), decode_metadata(record.metadata)
         if isinstance(event, records.Told):
             self._progress(event, time, metadata.command_id)
             return
+        if isinstance(event, records.Waits | records.RunHeld | records.Ended):
+            self._end_wait(time)
         if isinstance(event, records.Rewound):
-            for dropped in self._outcomes[event.keep :]:
-                dropped.is_dropped = True
-            del self._outcomes[event.keep :]
-            self._failed.clear()
+            self._rewind(event)
         elif isinstance(event, records.Began):
-            time = self._previous = min(time, time_of(event.now_us))
+            time = min(time, time_of(event.now_us))
         elif isinstance(event, records.Committed) and 0 < event.after <= len(self._outcomes):
-            time = self._outcomes[event.after - 1].time
+            time = self._outcomes[event.after - 1][0].time
         elif isinstance(event, records.Ended) and self._newest_compensations[0] == metadata.command_id:
-            self._called = self._newest_compensations[1]
+            self._add_unmarked(self._newest_compensations[1], time)
         if (entry := _entry_of(event, time, metadata)) is not None:
             self.entries.append(entry)
+            if entry.kind == "wait":
+                self._wait = entry
+            elif isinstance(event, records.PartsPublished):
+                end = event.first + len(event.parts or event.channel_parts)
+                self._outputs.setdefault(event.channel, []).append((event.first, end, entry))
+
+    def _rewind(self, event: records.Rewound) -> None:
+        for dropped, _ in self._outcomes[event.keep :]:
+            dropped.is_dropped = True
+        del self._outcomes[event.keep :]
+        self._failed.clear()
+        self._steps.clear()
+        for cut in event.cuts:
+            outputs = self._outputs.get(cut.channel, [])
+            while outputs and outputs[-1][0] >= cut.offset:
+                outputs.pop()[2].is_dropped = True
+            if outputs and outputs[-1][1] > cut.offset:
+                first, _, entry = outputs[-1]
+                outputs[-1] = first, cut.offset, entry
+                entry.note = f"A rewind has dropped all but the first {cut.offset - first:,}."
 
     def _progress(self, event: records.Told, time: datetime, command_id: str) -> None:
         self._pieces += event.outcomes
         if event.count:
             outcomes, self._pieces = decode_outcomes(self._pieces), b""
             for outcome in outcomes:
-                entry = _outcome_entry(outcome, self._workflows)
-                entry.since, self._previous = min(self._previous or entry.time, entry.time), entry.time
-                if failed := self._failed.get(outcome.key, (0, 0))[0]:
-                    entry.note = f"{failed} earlier attempt{'s' * (failed > 1)} failed."
-                self._outcomes.append(entry)
-                self.entries.append(entry)
+                self._add_outcome(outcome)
         for attempts in event.attempts:
-            failed, interrupted = self._failed.get(attempts.step, (0, 0))
-            self._failed[attempts.step] = attempts.failed, attempts.interrupted
-            if attempts.failed > failed:
-                status = f"attempt {attempts.failed} failed"
-                self.entries.append(RunEntry("attempt", attempts.step, time, status, "warning", error=attempts.error))
-            elif attempts.interrupted > interrupted:
-                self.entries.append(RunEntry("attempt", attempts.step, time, "interrupted", "warning"))
+            self._add_attempts(attempts, time)
         if self._newest_compensations[0] != command_id:
             self._newest_compensations = command_id, {}
-        for step, name in event.compensations:
-            if name:
-                self._compensations[step] = self._newest_compensations[1][step] = name
+        self._newest_compensations[1].update((step, name) for step, name in event.compensations if name)
 
-    def mark_compensations(self, state: RunState) -> None:
-        """A compensation is stored like any step, so it is recognized by its name.
+    def _add_outcome(self, outcome: StepOutcome) -> None:
+        entry = _outcome_entry(outcome, self._workflows, self._types)
+        if outcome.took_us is not None:
+            entry.took = timedelta(microseconds=outcome.took_us)
+            entry.since = entry.time - entry.took
+        elif entry.kind == "step" and not outcome.refusal:
+            self.has_old_steps = True
+        notes = [f"Compensates {outcome.compensates}."] if outcome.compensates else []
+        if outcome.compensates:
+            entry.kind = "compensation"
+        if failed := outcome.failed or self._failed.get(outcome.key, (0, 0))[0]:
+            notes.append(f"{failed:,} {'earlier ' * (not outcome.refusal)}attempt{'s' * (failed > 1)} failed.")
+        entry.note = " ".join(notes)
+        self._end_wait(entry.since or entry.time)
+        self._outcomes.append((entry, outcome.compensates))
+        self._steps[outcome.key] = entry
+        self.entries.append(entry)
 
-        A run's last save lists the compensations that it called. Until then, the registered ones stand in.
-        """
-        may_compensate = state.phase != Phase.DONE and not state.committed
-        called = self._called or (self._compensations if may_compensate else {})
-        steps: dict[str, list[str]] = {}
-        places = {entry.key: place for place, entry in enumerate(self._outcomes)}
-        for step in sorted(called, key=lambda step: -places.get(step, -1)):
-            steps.setdefault(called[step], []).append(step)
-        # Compensations run newest first, so the last call belongs to the oldest step.
-        for place, entry in reversed(list(enumerate(self._outcomes))):
-            waiting = steps.get(entry.key.rpartition("#")[0])
-            if waiting and entry.key not in called and places.get(waiting[-1], -1) < place:
-                entry.kind, entry.note = "compensation", f"Compensates {waiting.pop()}. {entry.note}".strip()
+    def _add_attempts(self, attempts: records.Attempts, time: datetime) -> None:
+        failed, interrupted = self._failed.get(attempts.step, (0, 0))
+        self._failed[attempts.step] = attempts.failed, attempts.interrupted
+        if (step := self._steps.get(attempts.step)) is not None:
+            # The attempt was saved together with the outcome that followed it.
+            time = min(time, (step.since or step.time) - timedelta.resolution)
+        self._end_wait(time)
+        if attempts.failed > failed:
+            which = f"attempt {attempts.failed}"
+            if attempts.failed > failed + 1:
+                which = f"attempts {failed + 1} to {attempts.failed}"
+            entry = RunEntry("attempt", attempts.step, time, f"{which} failed", "warning", error=attempts.error)
+            self.entries.append(entry)
+        elif attempts.interrupted > interrupted:
+            note = "The run was resumed while an attempt may have been running."
+            self.entries.append(RunEntry("attempt", attempts.step, time, "interrupted", "warning", note=note))
+
+    def _end_wait(self, time: datetime) -> None:
+        wait, self._wait = self._wait, None
+        if wait is not None:
+            wait.since, wait.took = wait.time, max(time - wait.time, timedelta())
+
+    def _add_unmarked(self, called: dict[str, str], time: datetime) -> None:
+        """The last save lists the compensations that were called. Some have no step that is marked as theirs."""
+        marked = {step for _, step in self._outcomes}
+        for step, name in called.items():
+            if step not in marked:
+                note = f"Compensates {step}. The history does not say which steps, if any, belong to it."
+                self.entries.append(RunEntry("compensation", name, time, "called", note=note))
 
 
-def _outcome_entry(outcome: StepOutcome, workflows: set[str]) -> RunEntry:
+def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Container[str]) -> RunEntry:
     time, name = time_of(outcome.at_us), outcome.name
     if outcome.is_time:
         return RunEntry("timer", "Timer", time, "fired")
@@ -174,24 +243,33 @@ def _outcome_entry(outcome: StepOutcome, workflows: set[str]) -> RunEntry:
         return RunEntry("run", "Permits", time, "returned")
     entry = RunEntry("step", name, time, "completed", "ok", key=outcome.key)
     reply, refusal = outcome.reply, outcome.refusal
-    if name.startswith(_SIGNAL):
+    type, slash, id = name.partition("/")
+    is_of_run = bool(slash) and type in workflows
+    if name.startswith(_SIGNAL) and outcome.took_us is None:
         entry.kind, entry.title, entry.status = "signal", name.removeprefix(_SIGNAL), "consumed"
-    elif name.endswith(_CHILD_END) and "/" in name and not outcome.digest:
-        entry.kind, entry.title = "child", name.removesuffix(_CHILD_END)
-        entry.target = entry.title
+    elif is_of_run and name.endswith(_RELAYED):
+        entry.kind, entry.status, reply = "child", "relayed", b""
+        entry.title = entry.target = name.removesuffix(_RELAYED)
+    elif is_of_run and name.endswith(_CHILD_END):
+        entry.kind = "child"
+        entry.title = entry.target = name.removesuffix(_CHILD_END)
         if not refusal:
             try:
                 reply, refusal = msgspec.msgpack.decode(reply, type=tuple[bytes, bytes])
             except UNDECODABLE:
                 pass
-    elif "/" in name and "." in name:
+    elif "." in id and (type in types or type.startswith("actorkit.")):
         entry.target, _, handler = name.rpartition(".")
-        if handler == "start" and name.partition("/")[0] in workflows:
+        if handler == "start" and is_of_run:
             entry.kind, entry.title, entry.status, reply = "child", entry.target, "started", b""
     if refusal:
-        entry.status, entry.tone, entry.error = "rejected", "error", str(stored_refusal(refusal))
-    elif reply and (value := decoded(reply)) is not None:
-        entry.value = value
+        rejection = stored_refusal(refusal)
+        # Unlike a rejected step, a failed one may have had its effect.
+        has_failed = isinstance(rejection, StepFailed) and entry.kind == "step"
+        entry.status, entry.tone = "failed" if has_failed else "rejected", "error"
+        entry.error = str(rejection)
+    elif reply:
+        entry.stored = reply
     return entry
 
 
@@ -199,21 +277,22 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | N
     match event:
         case records.Began():
             note = f"Workflow version {event.version}."
-            return RunEntry("run", "Started", time, value=decoded(event.arguments), note=note, metadata=metadata)
+            return RunEntry("run", "Started", time, stored=event.arguments, note=note, metadata=metadata)
         case records.Signalled() if not event.name:
             return RunEntry("run", "Cancellation", time, "requested", "warning", metadata=metadata)
         case records.Signalled():
-            return RunEntry("signal", event.name, time, "sent", value=decoded(event.value), metadata=metadata)
+            return RunEntry("signal", event.name, time, "sent", stored=event.value, metadata=metadata)
         case records.Waits() if event.rests:
             return RunEntry("wait", f"Waits for {', '.join(event.waiting_for) or 'a signal or a timer'}", time)
         case records.Committed():
             return RunEntry("run", "Committed", time, note="The run cannot be cancelled from here on.")
         case records.Superseded():
-            return RunEntry("run", "Replacement", time, "requested", value=decoded(event.arguments), metadata=metadata)
+            return RunEntry("run", "Replacement", time, "requested", stored=event.arguments, metadata=metadata)
         case records.PartsPublished():
-            parts = [decoded(part) for part in event.parts or event.channel_parts]
+            parts = [msgspec.Raw(part) for part in event.parts or event.channel_parts]
             channel = f" in channel {event.channel}" if event.channel else ""
-            return RunEntry("output", "Streamed output", time, f"{len(parts):,} parts{channel}", value=parts)
+            status = f"{len(parts):,} part{'s' * (len(parts) != 1)}{channel}"
+            return RunEntry("output", "Streamed output", time, status, stored=msgspec.msgpack.encode(parts))
         case records.RunHeld():
             error = event.why if event.error in event.why else f"{event.why}\n{event.error}"
             return RunEntry("run", "Held", time, event.step, "error", error=error)
@@ -225,6 +304,6 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | N
             title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
             return RunEntry("run", title, time, tone="error", error=str(stored_refusal(event.refusal)), metadata=caller)
         case records.Ended():
-            return RunEntry("run", "Completed", time, tone="ok", value=decoded(event.result))
+            return RunEntry("run", "Completed", time, tone="ok", stored=event.result)
         case _:
             return None

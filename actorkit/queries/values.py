@@ -2,27 +2,45 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
 from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import plain
+from actorkit.persistence.untyped import restored
 
-__all__ = ["decoded", "microseconds_of", "time_of"]
+__all__ = ["PLACEHOLDER", "decoded", "microseconds_of", "time_of"]
 
+PLACEHOLDER: Final = re.compile(r"<sealed [0-9a-f]{8}>|<[\d,]+ bytes, (not shown|cannot be decoded)>")
+"""Matches the texts that stand for a value which is not displayed."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _LAST_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 
 
-def decoded(data: bytes) -> Any:
-    """MessagePack as a plain value. Gives the size instead if only the value's class can decode it."""
+def decoded(data: bytes, *, max_bytes: int | None = None) -> Any:
+    """MessagePack as a plain value, or a ``PLACEHOLDER`` with its size and the reason why it is missing."""
+    if max_bytes is not None and len(data) > max_bytes:
+        return f"<{len(data):,} bytes, not shown>"
     try:
-        return plain(msgspec.msgpack.decode(data))
-    except (*UNDECODABLE, TypeError):
-        return f"{len(data):,} bytes"
+        value = msgspec.msgpack.decode(data, ext_hook=restored)
+        try:
+            return plain(value)
+        except TypeError:
+            return plain(_with_text_keys(value))
+    except (*UNDECODABLE, TypeError, ValueError):
+        return f"<{len(data):,} bytes, cannot be decoded>"
+
+
+def _with_text_keys(value: Any) -> Any:
+    """JSON has no keys such as ``None`` or a tuple."""
+    if isinstance(value, dict):
+        pairs = cast("dict[object, Any]", value).items()
+        return {key if isinstance(key, str) else str(key): _with_text_keys(each) for key, each in pairs}
+    return [_with_text_keys(each) for each in cast("list[Any]", value)] if isinstance(value, list) else value
 
 
 def time_of(time_us: int) -> datetime:

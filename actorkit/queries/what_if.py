@@ -15,7 +15,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.persistence.models import validated
 from actorkit.persistence.sealed import Sealed
-from actorkit.queries.fields import FieldChange, field_changes
+from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
 
 __all__ = ["EDITS_MAX", "Edit", "WhatIf", "checked_edits", "what_if"]
@@ -72,13 +72,13 @@ async def what_if(
     """Applies the edited events up to ``version``, and compares the result with the real state there.
 
     Commands do not run again, so later events stay as they were decided. Raises ``ConfigurationError`` for an invalid
-    edit, and ``EventError`` if the real history cannot be replayed.
+    edit or a very large state, and ``EventError`` if the real history cannot be replayed.
     """
     edits = await checked_edits(store, entity, entity_type, edits, version)
     # At one version, the stored event is dropped or changed before others are inserted after it.
     ordered = sorted(edits, key=lambda edit: (edit.version, edit.op == "insert"))
     events = [None if edit.op == "drop" else _event_of(entity_type, edit) for edit in ordered]
-    real = plain(await replayer.state_at(entity_type, entity, version))
+    real = _comparable(entity, await replayer.state_at(entity_type, entity, version))
     done = _kept_before(ordered[0]) if ordered else version
     state = await replayer.state_at(entity_type, entity, done)
     try:
@@ -94,7 +94,16 @@ async def what_if(
     except EventError as error:
         cause = repr(error.__cause__) if error.__cause__ else str(error)
         return WhatIf(None, [], f"After the edits, event {error.sequence} raises {cause}.", error.sequence)
-    return WhatIf(state, field_changes(real, plain(state), state))
+    return WhatIf(state, field_changes(real, _comparable(entity, state), state))
+
+
+def _comparable(entity: str, state: Any) -> Any:
+    if (size_bytes := size_of(state)) > STATE_MAX_BYTES:
+        raise ConfigurationError(
+            f"The state of {entity} has {size_bytes:,} bytes, and a what-if compares at most {STATE_MAX_BYTES:,}. Use "
+            "`actorkit history` to look at its events."
+        )
+    return plain(state)
 
 
 async def checked_edits(
@@ -110,6 +119,11 @@ async def checked_edits(
     for edit in edits:
         if edit.version > version or _kept_before(edit) < 0:
             raise ConfigurationError(f"There is no event {edit.version}. Choose a version from 1 to {version}.")
+        needed = max(_kept_before(edit), 1)
+        if (found := await store.read_stream(entity, after=needed - 1, limit=1)) and found[0].sequence > needed:
+            raise ConfigurationError(
+                f"Retention has removed the events of {entity} before version {found[0].sequence}. Edit a later one."
+            )
     filled = [await _with_sealed_values(store, entity, edit) for edit in edits]
     for edit in filled:
         if edit.op != "drop":

@@ -20,12 +20,12 @@ from yarl import URL
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Run, Sealed, State, applies, command, step, workflow
 from actorkit.cli.main import main
-from actorkit.console.access import SESSION_S, Signer
 from actorkit.console.pages import ROUTES
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.journal.archive import archive_journal
 from actorkit.operations.access import operator_token
+from actorkit.operations.sessions import SESSION_S, Signer
 from actorkit.projection import Projections
 from actorkit.queries.run_timeline import read_run
 from tests.console.bank import HOSTILE, SCHEDULES, ConAccount, ConTotals, con_buggy, con_order
@@ -176,7 +176,8 @@ async def test_a_deleted_entity_says_so_and_keeps_its_past(bank, visitor):
     await account.deposit(7)
     await account.close()
     assert "State at version 2 deleted" in (await visitor.get(url("/entity", id="con-account/closed"))).text
-    assert "closed deleted" in (await visitor.get(url("/entities", type="con-account", q="clos"))).text
+    assert "Deleted entities are not listed" in (await visitor.get(url("/entities", type="con-account", q="clos"))).text
+    assert (await visitor.get(url("/search", q="con-account/closed"))).status == 303
     past = await visitor.get(url("/entity", id="con-account/closed", version=1, format="json"))
     assert json.loads(past.html)["state"]["cents"] == 7
 

@@ -10,9 +10,13 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route, json_response, redirect
 from actorkit.console.rendering import url
 from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
+from actorkit.journal.protocols import Store
 from actorkit.persistence.history import plain
 from actorkit.queries.entities import Timeline, find_entities, read_timeline, timeline_event, version_at, workflow_names
+from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
+from actorkit.workflow.history import RunHistory
+from actorkit.workflow.stored import stored_state
 
 __all__ = ["ROUTES"]
 
@@ -33,8 +37,11 @@ async def entities(page: Page) -> web.Response:
 async def entity(page: Page) -> web.Response:
     source, pid = page.source, page.name()
     store, name, version = source.store, str(pid), page.number("version")
+    if version and (time_us := page.number("time_us")) is not None:
+        await _check_cause(store, name, version, time_us)
     if pid.type in await workflow_names(store):
-        return redirect(url("/run", id=name))
+        is_earlier = version and version < (await stored_state(store, RunHistory, name)).began_at
+        return redirect(url("/run", id=name, until=version if is_earlier else None))
     if (time := page.time("at")) is not None:
         return redirect(url("/entity", id=name, version=await version_at(store, name, time)))
     if page.text("ref"):
@@ -42,15 +49,19 @@ async def entity(page: Page) -> web.Response:
     newest, is_part = await version_at(store, name), page.text("part") == "state"
     pending = [] if is_part else await pending_calls(store, name, limit=_PENDING_MAX)
     if not newest and not pending and not is_part:
-        raise PageError(404, f"{name} has no events", "Ids are case-sensitive. Search for a part of the id instead.")
+        detail = "It never had any, retention has removed them, or a restore has lost them. Ids are case-sensitive."
+        raise PageError(404, f"{name} has no events", detail)
     if version is not None and version > newest:
         raise PageError(404, f"{name} has no version {version:,}", f"Its newest version is {newest:,}.")
     version = newest if version is None else version
     entity_type = source.host.entity_type(pid.type)
     events = 1 if is_part else _EVENTS
     timeline = await read_timeline(store, source.replayer, name, entity_type, version=version, events=events)
+    if timeline.is_removed and not timeline.events:
+        detail = f"Choose version {timeline.kept_from:,} or a later one."
+        raise PageError(404, f"Retention has removed the versions of {name} before {timeline.kept_from:,}", detail)
     if version and not timeline.events:
-        raise PageError(404, f"Retention has removed version {version:,} of {name}", "Choose a later version.")
+        raise PageError(404, f"{name} has no version {version:,}", "Reload the page.")
     if page.text("format") == "json":
         return _as_json(name, version, timeline)
     path = _path(page)
@@ -69,6 +80,14 @@ async def entity(page: Page) -> web.Response:
     later = await store.read_stream(name, after=version, limit=_LATER_EVENTS)
     later_events = [timeline_event(record, entity_type) for record in later]
     return page.render("entity.html", later=later_events, pending=pending, most=_PENDING_MAX, step=_EVENTS, **values)
+
+
+async def _check_cause(store: Store, name: str, version: int, time_us: int) -> None:
+    """After a removal or a restore, another event may have the version to which a link leads."""
+    found = await store.read_stream(name, after=version - 1, limit=1)
+    if [(each.sequence, each.time_us) for each in found] != [(version, time_us)]:
+        detail = "Retention has removed it, or a restore has lost it."
+        raise PageError(404, f"The cause, event {version:,} of {name}, is not in the journal", detail)
 
 
 def _path(page: Page) -> Path:
@@ -96,12 +115,21 @@ def _state_tree(page: Page, name: str, version: int, timeline: Timeline, path: P
 
 def _as_json(name: str, version: int, timeline: Timeline) -> web.Response:
     event = timeline.events[-1] if timeline.events else None
+    if timeline.state is not None and (size_bytes := size_of(timeline.state)) > STATE_MAX_BYTES:
+        detail = f"It has {size_bytes:,} bytes. Use `actorkit history --at {version} --json`."
+        raise PageError(413, f"The state of {name} is too large for the console", detail)
     shown = {
         "entity": name,
         "version": version,
         "event": None if event is None else {"name": event.event, "time": event.time, "fields": event.fields},
         "state": plain(timeline.state),
     }
+    if timeline.error is not None:
+        shown["no_state_because"] = str(timeline.error)
+    elif timeline.is_removed:
+        shown["no_state_because"] = "Retention has removed earlier events."
+    elif timeline.state is None:
+        shown["no_state_because"] = "The console does not have the entity's class."
     return json_response(shown)
 
 

@@ -7,6 +7,7 @@ from typing import Final
 from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route
+from actorkit.console.source import CHECKED_MAX
 from actorkit.limits import read_limit
 
 __all__ = ["ROUTES"]
@@ -15,7 +16,8 @@ _ROWS: Final = 50
 
 
 async def limits(page: Page) -> web.Response:
-    return page.render("limits.html", limits=await page.source.limits.get())
+    found = await page.source.limits.get()
+    return page.render("limits.html", limits=found[:CHECKED_MAX], is_cut=len(found) > CHECKED_MAX)
 
 
 async def limit(page: Page) -> web.Response:
@@ -23,7 +25,7 @@ async def limit(page: Page) -> web.Response:
     status = await read_limit(page.source.store, name, key=page.text("key") or None, limit=_ROWS) if name else None
     if status is None:
         raise PageError(404, f"There is no limit {name}", "A limit appears once a run has used it.")
-    return page.render("limit.html", limit=status)
+    return page.render("limit.html", limit=status, most=_ROWS)
 
 
 ROUTES: Final = [Route("GET", "/limits", limits), Route("GET", "/limit", limit)]

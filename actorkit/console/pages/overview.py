@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from aiohttp import web
 
+from actorkit.console.caching import Cached
 from actorkit.console.charts import Chart, chart_of
 from actorkit.console.lag import Database
 from actorkit.console.page import Page, Route
 from actorkit.console.rendering import counted, duration, number, url
+from actorkit.console.source import CHECKED_MAX
+from actorkit.errors import EventError, JournalError
 from actorkit.limits import LimitStatus
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.queries.cluster import NodeActivity, Point, percentile
@@ -21,6 +24,9 @@ from actorkit.workflow.records import Phase
 
 __all__ = ["ROUTES"]
 
+T = TypeVar("T")
+
+_FINDINGS_MAX: Final = 100
 _REJECTED_COUNTED_MAX: Final = 100
 _PERCENTILES: Final = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
 
@@ -40,13 +46,14 @@ async def overview(page: Page) -> web.Response:
     counts, points = await source.run_counts.get(), activity.points()
     nodes = [node for node in activity.nodes.values() if node.is_member]
     rejected = len(await source.store.read_refused(after=0, limit=_REJECTED_COUNTED_MAX))
+    databases = await source.projections.get()
     findings = [
         *_of_nodes(nodes, points),
         *_of_runs(counts),
         *_of_messages(rejected, backlog.failing_channels),
-        *_of_projections(await source.projections.get()),
-        *_of_schedules(await source.schedules.get()),
-        *_of_limits(await source.limits.get()),
+        *_of_projections(databases),
+        *await _checked("schedules", source.schedules, _of_schedules),
+        *await _checked("limits", source.limits, _of_limits),
     ]
     phases: Counter[str] = Counter()
     for count in counts:
@@ -62,8 +69,24 @@ async def overview(page: Page) -> web.Response:
         phases=phases,
         charts=_charts(points) if points else {},
         findings=sorted(findings, key=lambda finding: finding.tone != "error"),
+        most=_FINDINGS_MAX,
+        sees_projections=bool(databases),
         types=await source.entity_counts.get(),
     )
+
+
+async def _checked(name: str, cached: Cached[list[T]], check: Callable[[list[T]], Iterable[Finding]]) -> list[Finding]:
+    """Schedules and limits are replayed, which may need the archive. What cannot be checked is a finding too."""
+    link = url(f"/{name}")
+    try:
+        found = await cached.get()
+    except (JournalError, EventError) as error:
+        return [Finding("error", f"The {name} cannot be read", str(error), link)]
+    findings = list(check(found[:CHECKED_MAX]))
+    if len(found) > CHECKED_MAX:
+        title = f"Only the first {CHECKED_MAX:,} {name} were checked"
+        findings.append(Finding("info", title, f"`actorkit {name}` lists all of them.", link))
+    return findings
 
 
 def _charts(points: Sequence[Point]) -> dict[str, Chart]:
@@ -100,6 +123,9 @@ def _of_nodes(nodes: Sequence[NodeActivity], points: Sequence[Point]) -> Iterato
         if node.member.status == "unreachable":
             detail = "Its shards move to other nodes when its lease expires."
             yield Finding("error", f"Node {node.member.name} is unreachable", detail, url("/cluster"))
+        elif node.problem and node.member.operations:
+            detail = "Its load and its failures are missing from this page."
+            yield Finding("warning", f"Node {node.member.name} {node.problem}", detail, url("/cluster"))
     if failures := sum(point.failures for point in points):
         title = f"{counted(failures, 'handler or recovery', 'handlers or recoveries')} failed in the last 10 minutes"
         yield Finding("warning", title, "The nodes' logs have the tracebacks.", url("/cluster"))

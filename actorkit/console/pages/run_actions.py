@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 from functools import partial
+from itertools import accumulate
 from typing import Final, NamedTuple
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import msgspec
 from aiohttp import web
@@ -24,6 +25,10 @@ from actorkit.workflow.runner import Runner
 __all__ = ["ROUTES"]
 
 _RUNS_MAX: Final = 5_000
+_NAMES_MAX_CHARS: Final = 1 << 19
+"""Runs with very long ids are listed in smaller portions."""
+_STEPS_MAX: Final = 500
+_OUTCOMES_MAX: Final = 500
 _OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 
 
@@ -61,7 +66,7 @@ async def preview(page: Page) -> web.Response:
     if page.names():
         name = str(page.name())
         if (timeline := await read_run(store, name)) is None:
-            raise PageError(404, f"There is no run {name}", "Ids are case-sensitive.")
+            raise PageError(404, f"There is no run {name}", "Retention may have removed it. Ids are case-sensitive.")
         state, phases, back = timeline.state, kind.phases, url("/run", id=name)
         targets = [Target(name, state.phase, state.step)] if state.phase in phases else []
         steps = [entry.key for entry in reversed(timeline.entries) if entry.key and not entry.is_dropped]
@@ -74,15 +79,18 @@ async def preview(page: Page) -> web.Response:
         wanted = msgspec.structs.replace(wanted, phases=phases)
         found = await newest_runs(store, wanted, limit=_RUNS_MAX + 1) if phases else []
         targets = [Target(f"{run.workflow}/{run.id}", run.phase, run.step) for run in found]
+    sizes = accumulate(len(quote(target.name)) + len(target.step) for target in targets[:_RUNS_MAX])
+    most = sum(size <= _NAMES_MAX_CHARS for size in sizes)
     return page.render(
         "run_action.html",
         action=action,
         kind=kind,
-        targets=targets[:_RUNS_MAX],
-        is_cut=len(targets) > _RUNS_MAX,
+        targets=targets[:most],
+        is_cut=len(targets) > most,
         is_single=bool(page.names()),
         phases=phases,
-        steps=steps[:500],
+        steps=steps[:_STEPS_MAX],
+        has_more_steps=len(steps) > _STEPS_MAX,
         waits=waits,
         back=back,
     )
@@ -101,8 +109,8 @@ async def perform(page: Page) -> web.Response:
         outcomes = [each async for each in run_actions.act_on(client.runner, pids, act, phases=page.texts("phase"))]
     if len(outcomes) == 1 and not outcomes[0].error and not outcomes[0].notes:
         return redirect(url("/run", id=outcomes[0].run, done=action))
-    outcomes.sort(key=lambda outcome: not outcome.error)
-    return page.render("run_outcomes.html", kind=kind, outcomes=outcomes)
+    outcomes.sort(key=lambda outcome: (not outcome.error, not outcome.notes))
+    return page.render("run_outcomes.html", kind=kind, outcomes=outcomes, most=_OUTCOMES_MAX)
 
 
 def _kind(page: Page) -> tuple[str, Kind]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from datetime import UTC, datetime
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import msgspec
@@ -12,9 +13,9 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route, json_response
 from actorkit.console.rendering import url
 from actorkit.queries.messages import pending_calls
-from actorkit.queries.run_timeline import read_run
+from actorkit.queries.run_timeline import RunEntry, read_run
 from actorkit.queries.runs import RunFilter, newest_runs
-from actorkit.queries.values import microseconds_of
+from actorkit.queries.values import decoded, microseconds_of
 from actorkit.workflow.listing import PHASES
 
 __all__ = ["ROUTES", "filter_of", "query_of"]
@@ -22,6 +23,9 @@ __all__ = ["ROUTES", "filter_of", "query_of"]
 _ROWS: Final = 50
 _ENTRIES: Final = 200
 _PENDING_MAX: Final = 50
+_DECODED_MAX_BYTES: Final = 2 << 20
+"""After this much, a page gives only the sizes of large values."""
+_SMALL_BYTES: Final = 4_096
 
 
 def filter_of(page: Page) -> RunFilter:
@@ -79,20 +83,24 @@ async def runs(page: Page) -> web.Response:
 async def run(page: Page) -> web.Response:
     store, pid, until = page.source.store, page.name(), page.number("until")
     timeline = await read_run(store, str(pid), until=until)
+    if timeline is None and until:
+        detail = "Retention has removed it, or the run has no earlier history."
+        raise PageError(404, f"The journal has no history of {pid} at event {until:,}", detail)
     if timeline is None:
-        detail = "It was never started, or its workflow's retention has removed it. Ids are case-sensitive."
+        detail = "It was never started, retention has removed it, or a restore has lost it. Ids are case-sensitive."
         raise PageError(404, f"There is no run {pid}", detail)
     entries, offset = timeline.entries, page.number("offset")
     if (place := page.number("entry")) is not None:
-        if place >= len(entries) or entries[place].value is msgspec.UNSET:
+        if place >= len(entries) or (entries[place].stored is None and not entries[place].error):
             raise PageError(404, f"Entry {place} of {pid} has no value", "Open the run, and choose a step.")
-        return json_response(entries[place].value)
+        return json_response(entries[place].error or entries[place].value)
     # A long run opens at its end, where a problem usually is.
     offset = max(len(entries) - _ENTRIES, 0) if offset is None else min(offset, len(entries) - 1)
     started, is_open = entries[0].time, not timeline.state.is_over and until is None
     ended = max(datetime.now(UTC), entries[-1].time) if is_open else entries[-1].time
     shown = entries[offset : offset + _ENTRIES]
-    left = shown[0].since or shown[0].time
+    left = min(entry.since or entry.time for entry in shown)
+    right = max((entry.since or entry.time) + (entry.took or timedelta()) for entry in shown)
     return page.render(
         "run.html",
         pid=pid,
@@ -102,6 +110,8 @@ async def run(page: Page) -> web.Response:
         state=timeline.state,
         is_open=is_open,
         entries=shown,
+        values=_values(shown),
+        has_old_steps=timeline.has_old_steps,
         total=len(entries),
         offset=offset,
         step=_ENTRIES,
@@ -109,10 +119,21 @@ async def run(page: Page) -> web.Response:
         last=entries[-1],
         elapsed_s=(ended - started).total_seconds(),
         left=left,
-        span_s=max((shown[-1].time - left).total_seconds(), 1e-6),
+        span_s=max((right - left).total_seconds(), 1e-6),
         pending=await pending_calls(store, str(pid), limit=_PENDING_MAX) if is_open else [],
         most=_PENDING_MAX,
     )
+
+
+def _values(entries: Sequence[RunEntry]) -> list[Any]:
+    """Decodes the newest values first."""
+    values: list[Any] = []
+    left_bytes = _DECODED_MAX_BYTES
+    for entry in reversed(entries):
+        stored = entry.stored
+        values.append(msgspec.UNSET if stored is None else decoded(stored, max_bytes=max(left_bytes, _SMALL_BYTES)))
+        left_bytes -= len(stored or b"")
+    return values[::-1]
 
 
 ROUTES: Final = [Route("GET", "/runs", runs), Route("GET", "/run", run)]

@@ -7,7 +7,7 @@ from typing import Final
 from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route
-from actorkit.queries.lineage import read_lineage
+from actorkit.queries.lineage import read_lineage, why_not_found
 
 __all__ = ["ROUTES"]
 
@@ -15,11 +15,11 @@ _EVENTS_MAX: Final = 500
 
 
 async def trace(page: Page) -> web.Response:
-    id = page.text("of")
-    lineage = await read_lineage(page.source.store, id, limit=_EVENTS_MAX)
+    store, id = page.source.store, page.text("of")
+    lineage = await read_lineage(store, id, limit=_EVENTS_MAX, is_request=page.text("as") == "request")
     if lineage is None:
         detail = "Give an event as type/id/version, or the request of actorkit.context(request=...)."
-        raise PageError(404, f"There is no event or request {id}", detail)
+        raise PageError(404, f"Found no event or request {id}", " ".join([detail, *await why_not_found(store)]))
     nodes = [node for _, node in lineage.walk()]
     return page.render(
         "trace.html", lineage=lineage, commands=len(nodes), entities=len({each.entity for each in nodes})

@@ -23,6 +23,7 @@ __all__ = ["ROUTES"]
 _EVENTS: Final = 15
 _URL_MAX_CHARS: Final = 6_000
 """aiohttp accepts request lines of up to 8,190 bytes, and the sign-in page wraps the URL in its own."""
+_FIELDS_MAX_CHARS: Final = 100_000
 _EXAMPLES: Final[dict[Any, Any]] = {int: 0, float: 0.0, str: "", bool: False}
 
 
@@ -31,10 +32,12 @@ async def show(page: Page) -> web.Response:
     source, pid = page.source, page.name()
     store, name, entity_type = source.store, str(pid), source.host.entity_type(pid.type)
     if entity_type is None:
-        detail = "A what-if replays the entity's code. Pass its module to `actorkit console --app`."
+        detail = (
+            "A what-if replays the entity's code. Start the console with --app MODULE, or in your project's directory."
+        )
         raise PageError(409, f"The class of {pid.type} is not available", detail)
     if not (newest := await version_at(store, name)):
-        raise PageError(404, f"{name} has no events", "Ids are case-sensitive.")
+        raise PageError(404, f"{name} has no events", "Retention may have removed them. Ids are case-sensitive.")
     edits, at, error = _edits(page), page.number("at"), ""
     if at is None:
         at = edits[-1].version if edits else newest
@@ -75,6 +78,7 @@ async def show(page: Page) -> web.Response:
         error=error,
         examples={event: _example(cls) for event, cls in sorted(entity_type.codec.by_name.items())},
         events=events,
+        kept_from=events[0].version if events and events[0].version > first + 1 else 0,
         result=result,
         state=None if result.state is None else tree_of(result.state, [each.path for each in result.differences]),
         without=without,
@@ -91,16 +95,16 @@ def _edits(page: Page) -> list[Edit]:
 
 
 def _draft(page: Page, at: int, entity_type: EntityType, events: Sequence[TimelineEvent]) -> Edit | None:
-    """The edit in the form: as it was sent, or else filled with the stored event."""
+    """The edit in the form: as it was sent, or else filled with the stored event, unless that is very large."""
     if page.text("op") not in ("change", "insert"):
         return None
     op: Literal["change", "insert"] = "change" if page.text("op") == "change" else "insert"
     if page.request.method == "POST":
         return Edit(op, at, page.text("event"), page.text("fields"))
     stored = next((each for each in events if each.version == at and each.event in entity_type.codec.by_name), None)
-    if stored is not None:
+    if stored is not None and len(printable_json(stored.fields)) <= _FIELDS_MAX_CHARS:
         return Edit(op, at, stored.event, _indented(stored.fields))
-    event = min(entity_type.codec.by_name)
+    event = min(entity_type.codec.by_name) if stored is None else stored.event
     return Edit(op, at, event, _example(entity_type.codec.by_name[event]))
 
 
