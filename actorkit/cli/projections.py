@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable
-from typing import Any, Literal
+from datetime import datetime
+from typing import Any, Final, Literal
 
 import click
 from prometheus_client import start_http_server
@@ -14,11 +15,13 @@ from actorkit import logs
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
-from actorkit.errors import ActorkitError
+from actorkit.errors import ActorkitError, JournalUnavailable
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
 
 __all__ = ["letters", "projection"]
+
+_VERIFY_AGAIN_S: Final = 60.0
 
 _database = click.option(
     "--database",
@@ -223,16 +226,39 @@ def resume(name: str, version: int | None, database: str) -> None:
     _set_paused(database, name, version, paused=False)
 
 
+def _time_of(context: click.Context, parameter: click.Parameter, text: str | None) -> datetime | None:
+    try:
+        time = None if text is None else datetime.fromisoformat(text)
+    except ValueError:
+        time = datetime.min  # noqa: DTZ901 - refused below
+    if time is not None and time.tzinfo is None:
+        raise click.BadParameter(f"{text!r} is not a time with a UTC offset. Give one such as 2026-03-01T02:00Z.")
+    return time
+
+
 @projection.command()
 @_name
 @_version
+@click.option(
+    "--since",
+    metavar="TIME",
+    callback=_time_of,
+    help="For an at-least-once consumer: deliver only the events from this time on again, as in 2026-03-01T02:00Z. "
+    "After a restore, give a time just before the backup began.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation before events are delivered again.")
 @_database
-def rebuild(name: str, version: int | None, yes: bool, database: str) -> None:
+@click.option(
+    "--journal", metavar="URL", envvar="ACTORKIT_JOURNAL", show_envvar=True, help="The journal's URL, for --since."
+)
+def rebuild(
+    name: str, version: int | None, since: datetime | None, yes: bool, database: str, journal: str | None
+) -> None:
     """Empty a projection's tables and project them again.
 
     To keep the old rows readable until the new ones are ready, raise the projection's version instead. An at-least-once
-    consumer receives every event again. Dropped dead letters are tried again, and stay in the list of dead letters.
+    consumer receives every event again, unless you give --since. Dropped dead letters are tried again, and stay in the
+    list of dead letters.
     """
 
     async def work(engine: Any, kept: Any) -> None:
@@ -245,6 +271,46 @@ def rebuild(name: str, version: int | None, yes: bool, database: str) -> None:
         async with kept.exclusive(engine) as db:
             await db.run_sync(admin.rebuild, name, found)
         click.echo(f"{name} {found} is being rebuilt. Run `actorkit projection wait {name}` to follow the progress.")
+
+    async def go_back(engine: Any, kept: Any, store: Store) -> None:
+        from actorkit.projection.sinks import deliver_since
+
+        assert since is not None
+        state = await _state_of(engine, kept, name, version)
+        if not state.tables and not yes:
+            click.confirm(f"{name} will deliver the events since {since} again. Continue?", abort=True, err=True)
+        ahead = await deliver_since(store, engine, name, state.version, round(since.timestamp() * 1e6))
+        click.echo(f"{name} has {ahead:,} records to read. Run `actorkit projection wait {name}` to follow it.")
+
+    if since is None:
+        _with_database(database, work)
+    elif journal is None:
+        raise click.UsageError("--since needs the journal. Give --journal, or set ACTORKIT_JOURNAL.")
+    else:
+        _with_both(database, journal, go_back)
+
+
+@projection.command("copy")
+@_name
+@click.option("--to", metavar="URL", required=True, help="The URL of the new database.")
+@_database
+def copy_to(name: str, to: str, database: str) -> None:
+    """Copy a consumer's place to another database.
+
+    An at-least-once consumer then continues there with the next event, and keeps its dead letters. Stop it first.
+    Tables are not copied: they are built again from the journal.
+    """
+
+    async def work(engine: Any, kept: Any) -> None:
+        from actorkit.projection.engine import engine_of
+        from actorkit.projection.sinks import copy_place
+
+        found, target = await _version_of(engine, kept, name, None), engine_of(to)
+        try:
+            await copy_place(engine, target, name, found)
+        finally:
+            await target.dispose()
+        click.echo(f"Copied the place of {name}. Start it with the new database.")
 
     _with_database(database, work)
 
@@ -320,6 +386,8 @@ def verify(
     """
 
     async def compare(engine: Any, kept: Any, store: Store) -> None:
+        from sqlalchemy.exc import SQLAlchemyError
+
         from actorkit.projection import Table
         from actorkit.projection.verifying import verify_table
 
@@ -337,8 +405,16 @@ def verify(
             host, port = host_and_port(metrics)
             start_http_server(port, host)
         while True:
-            with progress_shown() as progress:
-                compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
+            try:
+                with progress_shown() as progress:
+                    compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
+            except (JournalUnavailable, SQLAlchemyError, OSError) as error:
+                if every is None:
+                    raise
+                why = str(error).partition("\n")[0]
+                click.echo(printable(f"The comparison failed, and will be repeated: {why}"), err=True)
+                await asyncio.sleep(min(every, _VERIFY_AGAIN_S))
+                continue
             without = f"; {left_out} skipped because of dead letters" if left_out else ""
             click.echo(f"{compared} entities compared, {len(wrong)} rows differ{without}")
             if left_out:
@@ -368,6 +444,8 @@ async def _verify_topic(store: Store, engine: Any, sink: Any, lag_max_s: float |
         faults.append(str(error))
     report = await verify_topic(store, sink, heads)
     click.echo(f"{report.events} events compared, the longest delay was {report.delay_max_s:.2f} s")
+    if report.lost:
+        click.echo(f"{report.lost} published events are not in the journal, after a restore or retention", err=True)
     if lag_max_s is not None and report.delay_max_s > lag_max_s:
         faults.append(f"The longest delay exceeds --lag-max-s, which is {lag_max_s:g} s.")
     if faults or report.faults:

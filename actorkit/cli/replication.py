@@ -109,12 +109,17 @@ def diff(old: str, new: str) -> None:
     """
 
     async def work(former: Store, current: Store) -> None:
-        records = events = 0
-        async for record in lost_records(former, current):
+        records, events, removed = 0, 0, list[int]()
+        async for record in lost_records(former, current, removed.append):
             click.echo(msgspec.json.encode(_exported(record)))
             records += 1
             events += bool(record.type)
-        click.echo(f"lost records: {records:,} (events: {events:,})" if records else "No record was lost.", err=True)
+        if records:
+            click.echo(f"lost records: {records:,} (events: {events:,})", err=True)
+        else:
+            click.echo(f"No record was lost{' of those that can be compared' if any(removed) else ''}.", err=True)
+        if any(removed):
+            click.echo(f"not compared, because retention has removed them from NEW: {sum(removed):,}", err=True)
 
     _with_both(old, new, work)
 

@@ -3,19 +3,22 @@
 A shard's log only grows, and every record carries its epoch, its time and the id of its command. So two logs agree up
 to some position and differ everywhere after it, and a binary search finds that position.
 
-Retention leaves only the epoch of a removed record. A fail-over raises the epoch, so that still tells the logs apart.
+Retention leaves only the epoch of a removed record. A fail-over or a restore raises the epoch, so that still tells the
+logs apart. Other ways back, such as a file system's snapshot, reuse epochs. So equal epochs prove nothing, and the
+search goes on backwards to a record that both logs have.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Final
 
 import msgspec
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import Gap, Gaps, gaps_in
+from actorkit.journal.removal import Gap, Gaps, gaps_in, newest_origin
 
 __all__ = ["Lag", "lag_of", "lost_records"]
 
@@ -52,24 +55,71 @@ async def lag_of(primary: Store, replica: Store) -> Lag:
     return Lag(records, len(first_missing), min(times_us, default=0))
 
 
-async def lost_records(old: Store, new: Store) -> AsyncIterator[Recorded]:
+async def lost_records(
+    old: Store, new: Store, not_compared: Callable[[int], None] = lambda _: None
+) -> AsyncIterator[Recorded]:
     """Yields the records that ``old`` has and ``new`` lacks, by shard and position. ``new`` may be in use.
 
-    Raises ``ConfigurationError`` if the two are different journals.
+    ``not_compared`` gets numbers of records that retention has removed from ``new``, and that no later record vouches
+    for. Raises ``ConfigurationError`` if the two are different journals.
     """
     _check_same_journal(old, new)
     heads, new_heads = await _heads(old), await _heads(new)
     common = await _last_common(old, new, {shard: min(head, new_heads[shard]) for shard, head in heads.items()})
+    ones, others, tails = await _at(old, common), await _at(new, common), _Tails(old, new)
     for shard, head in heads.items():
+        if shard in ones and not (isinstance(ones[shard], Recorded) and isinstance(others[shard], Recorded)):
+            common[shard], count = await tails.check(shard, common[shard])
+            not_compared(count)
         for after in range(common[shard], head, _RECORDS_AT_ONCE):
             for record in (await _read(old, {shard: (after, min(after + _RECORDS_AT_ONCE, head))}))[0]:
                 yield record
 
 
+class _Tails:
+    """Compares the ends of logs that agree only by the epochs of their gaps."""
+
+    def __init__(self, old: Store, new: Store) -> None:
+        self._old, self._new = old, new
+        self._workflows: set[str] | None = None
+
+    async def check(self, shard: int, end: int) -> tuple[int, int]:
+        """Returns the last position that nothing contradicts, and how many records of ``old`` before it lack proof."""
+        common, count, position = end, 0, end
+        while position > 0:
+            ranges = {shard: (after := max(position - _RECORDS_AT_ONCE, 0), position)}
+            sides = [await _read(store, ranges) for store in (self._old, self._new)]
+            records = [{record.position: record for record in found} for found, _ in sides]
+            while position > after:
+                one, other = (records[n].get(position) or sides[n][1].at(shard, position) for n in (0, 1))
+                assert one is not None
+                assert other is not None
+                if isinstance(one, Recorded) and one == other:
+                    return common, count
+                is_removed = isinstance(one, Recorded) and isinstance(other, Gap)
+                first = max(one.first, other.first) if isinstance(one, Gap) and isinstance(other, Gap) else position
+                if not _agree(one, other) or (is_removed and await self._is_permanent(records[0][position])):
+                    common, count = first - 1, 0
+                else:
+                    count += is_removed
+                position = first - 1
+        return common, count
+
+    async def _is_permanent(self, record: Recorded) -> bool:
+        """True for an event that retention cannot have removed: one of an entity that has not been deleted since."""
+        if self._workflows is None:
+            self._workflows = {type for type, _ in await self._old.count_runs()}
+        type = record.stream.partition("/")[0]
+        if not record.type or type in self._workflows or type.startswith("actorkit."):
+            return False
+        origins = [await newest_origin(store, record.stream, None, None) for store in (self._old, self._new)]
+        return max(origins) < record.sequence
+
+
 def _check_same_journal(one: Store, other: Store) -> None:
-    if one.secret != other.secret:
+    if journal_id(one) != journal_id(other):
         raise ConfigurationError(
-            "The URLs name two different journals. Compare a journal only with a replica or a backup of itself."
+            "The URLs name two different journals. Compare a journal only with a replica, a backup or a copy of itself."
         )
 
 

@@ -19,6 +19,7 @@ from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailab
 from actorkit.journal.identity import identity_of
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import InboxStore, KeptStore, Row, ShardStatus
+from actorkit.journal.removed_ids import removal_counts
 
 __all__ = ["copy_journal"]
 
@@ -37,6 +38,8 @@ _TABLES: Final[dict[str, Row]] = {
 _ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
 _GAPS: Final[dict[str, Row]] = {"gap": (0,)}
 """These two are copied only from a journal that has used deletion or retention. Others may lack the tables."""
+_REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
+"""A PostgreSQL journal that has not been upgraded lacks this table."""
 _NOBODY: Final = ""
 """A name that is no member's, used only to ask who the members are."""
 _ANNOUNCES_WITHIN_S: Final = 3.0
@@ -68,6 +71,8 @@ async def copy_journal(
         await target.use_feature(feature)
     removes = not features.isdisjoint({"deletion", "retention"})
     tables, gaps = (_TABLES | _ORIGINS, _GAPS) if removes else (_TABLES, {})
+    if await removal_counts(source, [""]) is not None:
+        tables = tables | _REMOVED_IDS
     # Records that were removed since an earlier attempt go first, because a removed id may have new records.
     await _copy_tables(source, target, gaps)
     copied = {shard.shard: shard.head for shard in await target.status()}

@@ -11,12 +11,12 @@ from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
 
-__all__ = ["drop", "rebuild"]
+__all__ = ["drop", "locked", "rebuild", "rows_of"]
 
 
 def rebuild(db: sa.Connection, name: str, version: int) -> None:
     """Empties a version's tables and resets its cursors, which also clears a stop. Needs ``kept.exclusive``."""
-    state = _locked(db, name, version)
+    state = locked(db, name, version)
     for table, other in _tables(db, state).items():
         if other:
             raise ConfigurationError(
@@ -24,16 +24,16 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
                 "two with `actorkit projection drop --force`, and give its table another name."
             )
         db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
-    db.execute(sa.delete(CURSOR).where(*_its(CURSOR, state)))
-    db.execute(sa.delete(LETTER).where(*_its(LETTER, state), LETTER.c.state.in_(WAITING)))
-    db.execute(sa.update(LETTER).where(*_its(LETTER, state)).values(state="dropped before"))
+    db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
+    db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
+    db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
     journal = str(Followed("", excludes_old=Followed.parse(state.journal).excludes_old))
-    db.execute(sa.update(STATE).where(*_its(STATE, state)).values(state="filling", journal=journal, problem=""))
+    db.execute(sa.update(STATE).where(*rows_of(STATE, state)).values(state="filling", journal=journal, problem=""))
 
 
 def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str]:
     """Deletes a version. Returns the projections that shared a table with it. Needs ``kept.exclusive``."""
-    state = _locked(db, name, version)
+    state = locked(db, name, version)
     if state.shown:
         complete = sa.select(sa.func.max(STATE.c.version)).where(STATE.c.name == name, STATE.c.state == "complete")
         other = db.scalar(complete.where(STATE.c.version != version))
@@ -51,18 +51,19 @@ def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str
         if not sharer:
             db.exec_driver_sql(f"DROP TABLE IF EXISTS {quoted(table)}")
     for each in (CURSOR, LETTER, STATE):
-        db.execute(sa.delete(each).where(*_its(each, state)))
+        db.execute(sa.delete(each).where(*rows_of(each, state)))
     return sorted(set(tables.values()) - {""})
 
 
-def _locked(db: sa.Connection, name: str, version: int) -> sa.Row[Any]:
+def locked(db: sa.Connection, name: str, version: int) -> sa.Row[Any]:
     """Waits for the running batches, holds off new ones, and returns the version's state row."""
     if db.dialect.name == "postgresql":
         db.exec_driver_sql(f"LOCK TABLE {CURSOR.name} IN EXCLUSIVE MODE")
     return db.execute(sa.select(STATE).where(STATE.c.name == name, STATE.c.version == version)).one()
 
 
-def _its(table: sa.Table, state: sa.Row[Any]) -> tuple[sa.ColumnElement[bool], ...]:
+def rows_of(table: sa.Table, state: sa.Row[Any]) -> tuple[sa.ColumnElement[bool], ...]:
+    """The conditions for a version's rows in a bookkeeping table."""
     return table.c.name == state.name, table.c.version == state.version
 
 

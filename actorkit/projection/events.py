@@ -183,6 +183,10 @@ class Sources:
         """``type/event`` of all that there are methods for."""
         return {"/".join(names) for names in self._handlers}
 
+    def type_of(self, record: Recorded) -> EntityType | None:
+        """The type of the record's entity, if that is one of the sources."""
+        return self.types.get(record.stream.partition("/")[0])
+
     def wants(self, record: Recorded) -> bool:
         return record.stream.startswith(self._prefixes.get(record.type, ()))
 

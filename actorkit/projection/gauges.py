@@ -41,8 +41,8 @@ class Gauges:
         self._name = name
         self._oldest_s: float | None = None
         self._measured_s = time.monotonic()
-        self._dead_letters = 0
-        self._reason = ""
+        self.dead_letters = 0
+        self.reason = ""
 
     def open(self) -> None:
         name = self._name
@@ -75,16 +75,16 @@ class Gauges:
         return unknown_s if unknown_s > _TRUSTED_FOR_S else 0.0
 
     def set_dead_letters(self, count: int) -> None:
-        self._dead_letters = count
+        self.dead_letters = count
         self._publish()
 
     def set_stopped(self, reason: str) -> None:
         """An empty reason means that the projection is not stopped."""
-        self._reason = reason
+        self.reason = reason
         self._publish()
 
     def _publish(self) -> None:
         versions = _running.get(self._name, (self,))
-        _DEAD_LETTERS.labels(self._name).set(max(each._dead_letters for each in versions))
+        _DEAD_LETTERS.labels(self._name).set(max(each.dead_letters for each in versions))
         for reason in _REASONS:
-            _STOPPED.labels(self._name, reason).set(any(each._reason == reason for each in versions))
+            _STOPPED.labels(self._name, reason).set(any(each.reason == reason for each in versions))

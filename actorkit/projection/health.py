@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from hashlib import sha256
+from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 import structlog
+from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.identity import is_journal, journal_id
 from actorkit.journal.protocols import Store
 from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
 from actorkit.projection.letters import DeadLetters, Letter
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress, covers
-from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, heads_of
+from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, has_consumed_from, heads_of
 from actorkit.projection.views import SwitchFailed, show
 
-__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "broken_problem", "journal_id", "journal_problem"]
+__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "broken_problem", "journal_problem", "stored_problem"]
 
 _log = structlog.get_logger("actorkit.projection")
 _CHECKED_AT_ONCE: Final = 16
@@ -41,18 +43,14 @@ class Problem(NamedTuple):
     text: str
 
 
-def journal_id(store: Store) -> str:
-    return sha256(store.secret).hexdigest()[:16]
-
-
 def journal_problem(
     state: sa.Row[Any], positions: Mapping[int, int], store: Store, heads: Mapping[int, int]
 ) -> Problem | None:
     """Compares a projection's state row and positions with a journal. ``heads`` must be read after ``positions``."""
-    followed, rebuild = Followed.parse(state.journal), _rebuild(state.name, state.version)
+    followed, rebuild = Followed.parse(state.journal), _rebuild(state.name, state.version, bool(state.tables))
     if followed.stopped:
         return Problem(followed.stopped, state.problem)
-    if followed.journal not in (journal_id(store), ""):
+    if followed.journal and not is_journal(store, followed.journal):
         return Problem("other_journal", f"it follows another journal. Correct the journal's URL, or run {rebuild}")
     for shard, position in positions.items():
         if (head := heads.get(shard, 0)) < position:
@@ -61,13 +59,31 @@ def journal_problem(
     return None
 
 
-def broken_problem(broken: BrokenLog, name: str, version: int) -> str:
+async def stored_problem(store: Store, engine: AsyncEngine, name: str, version: int) -> str:
+    """Returns why a version cannot follow this journal, or an empty string. Changes nothing."""
+    progress = Progress(engine, name, version, nullcontext())
+    async with engine.connect() as db:
+        state, cursors = await progress.state(db), await progress.cursors(db)
+    if state is None:
+        return "it does not exist in this database"
+    positions = {shard: cursor.position for shard, cursor in cursors.items()}
+    if problem := journal_problem(state, positions, store, await heads_of(store)):
+        return problem.text
+    try:
+        await check_cursors(store, cursors)
+    except BrokenLog as broken:
+        return broken_problem(broken, name, version, bool(state.tables))
+    return ""
+
+
+def broken_problem(broken: BrokenLog, name: str, version: int, has_tables: bool) -> str:
     remedy = "Restore the journal from a backup, then run" if broken.reason == "gap" else "Run"
-    return f"{broken}. {remedy} {_rebuild(name, version)}"
+    return f"{broken}. {remedy} {_rebuild(name, version, has_tables)}"
 
 
-def _rebuild(name: str, version: int) -> str:
-    return f"`actorkit projection rebuild {name} --version {version}`"
+def _rebuild(name: str, version: int, has_tables: bool) -> str:
+    command = f"`actorkit projection rebuild {name} --version {version}`"
+    return command if has_tables else f"{command}, with `--since TIME` to deliver only the events from that time on"
 
 
 class Health:
@@ -127,7 +143,8 @@ class Health:
     async def stop(self, broken: BrokenLog) -> None:
         """Stops the projection until it is rebuilt."""
         self.is_active, self._is_thorough = False, True
-        await self._progress.stop(broken, broken_problem(broken, self._output.name, self._output.version))
+        output = self._output
+        await self._progress.stop(broken, broken_problem(broken, output.name, output.version, bool(output.tables)))
 
     async def _check(self) -> None:
         reached, self._reached = self._reached, None
@@ -174,6 +191,11 @@ class Health:
         if state is None:
             return Problem("dropped", "it was dropped. Restart the program to create it again")
         problem = journal_problem(state, positions, self._store, heads)
+        if problem and problem.reason == "other_journal" and await has_consumed_from(self._store, self.cursors, heads):
+            # A copy that release 0.2.0 has made lacks the identity of its source.
+            followed = Followed.parse(state.journal)._replace(journal=journal_id(self._store))
+            await self._update(state, journal=str(followed))
+            return None
         if problem is None:
             turns = -(-self._store.shards // _CHECKED_AT_ONCE)
             due = {s: at for s, at in self.cursors.items() if is_thorough or s % turns == self._begun % turns}
@@ -192,12 +214,16 @@ class Health:
     async def _register(self, state: sa.Row[Any]) -> None:
         """Records the events that this release handles and, after a rebuild, the journal."""
         self._letters.handled_anywhere(state.events)
-        events, followed = {*state.events, *self._output.sources.names}, Followed.parse(state.journal)
+        events, followed = {*state.events, *self._output.events}, Followed.parse(state.journal)
         if len(events) > len(state.events) or not followed.journal:
             journal = str(Followed(journal_id(self._store), excludes_old=self._output.excludes_old))
-            unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
-            async with self._progress.writing() as db:
-                await db.execute(unchanged.values(events=sorted(events), journal=journal))
+            await self._update(state, events=sorted(events), journal=journal)
+
+    async def _update(self, state: sa.Row[Any], **values: Any) -> None:
+        """Changes the state row, unless the projection was stopped or rebuilt since the row was read."""
+        unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
+        async with self._progress.writing() as db:
+            await db.execute(unchanged.values(**values))
 
     async def _complete(self) -> str:
         """Shows this version, unless a later one is shown. Returns the reason if dead letters prevent that."""

@@ -15,6 +15,7 @@ from sqlalchemy.sql.base import Executable
 
 __all__ = [
     "CURSOR",
+    "KEEPS_ROWS",
     "LETTER",
     "OWN",
     "SCHEMA",
@@ -54,6 +55,8 @@ STATE: Final = sa.Table(
 ``Followed``. ``state`` is ``filling``, ``complete`` or ``paused``. ``problem`` is the last one that a process reported.
 ``json_columns`` has the base types of the columns in ``json_columns.py``; NULL if only 7f5fd7a has run the version.
 """
+KEEPS_ROWS: Final = "!keeps-rows"
+"""Among the ``events`` of a version that decides for itself what a deletion does to its rows."""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,
@@ -64,7 +67,7 @@ CURSOR: Final = sa.Table(
     sa.Column("mover", sa.Text, nullable=False, server_default=""),
     sa.Column("digest", sa.Text, nullable=False, server_default=""),
 )
-"""A ``reading.Cursor`` for each shard. ``mover`` identifies the transaction that moved it last."""
+"""A ``Cursor`` for each shard. ``mover`` identifies the transaction that moved it last, and holds more evidence."""
 LETTER: Final = sa.Table(
     "actorkit_dead_letter",
     OWN,

@@ -13,8 +13,8 @@ import sqlalchemy as sa
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Store
-from actorkit.projection.health import journal_id
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.kept import STATE, Followed, exclusive
 from actorkit.projection.names import folded, quoted
@@ -120,7 +120,7 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
             "tables": [*output.tables],
             "json_columns": {},
         }
-        state |= {"events": sorted(output.sources.names), "journal": followed, "state": "filling", "shown": False}
+        state |= {"events": sorted(output.events), "journal": followed, "state": "filling", "shown": False}
         return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False)
     added = [name for name in output.tables if name not in row.tables]
     changes: dict[str, Any] = {"tables": [*row.tables, *added]} if added else {}

@@ -18,6 +18,7 @@ from prometheus_client import Counter
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import newest_origin
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.kept import LETTER, WAITING, storable
 from actorkit.projection.outputs import Output
@@ -65,7 +66,7 @@ class DeadLetters:
         self._settings = settings
         self._started = datetime.now(UTC)
         _CREATED.labels(output.name)  # Prometheus sees no increase in a series that first appears above 0.
-        self._known = output.sources.names
+        self._known = output.events
         self._foreign = frozenset[str]()
         self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
         self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._is_waiting)
@@ -197,6 +198,9 @@ class DeadLetters:
                 if more and more[0].position <= until:
                     failures = {letter.stream: FailedEvent(more[0], _Behind("it is next"))}
             await self.settle(db, found[0], failures.get(letter.stream))
+            is_dropped = found[0].state == "drop" and (self._output.deletes_rows or not self._output.has_rows)
+            if is_dropped and await _deletion_after(store, letter, until):
+                await db.execute(sa.delete(LETTER).where(LETTER.c.id == letter.id))
         return not failures
 
     async def _apply(
@@ -204,12 +208,22 @@ class DeadLetters:
     ) -> tuple[Mapping[str, FailedEvent], int]:
         """Applies one batch of the entity's events from the letter on. Returns the failure and the last sequence."""
         after = letter.sequence - (letter.state != "drop")
+        if self._output.deletes_rows and (deletion := await _deletion_after(store, letter, until)):
+            after = deletion - 1
         page = await store.read_stream(letter.stream, after=after, limit=self._settings.events_max)
+        if after < letter.sequence and (not page or page[0].sequence > letter.sequence):
+            why = f"retention has removed event {letter.sequence} while it was a dead letter"
+            _log.error("projection.events_removed", projection=self._output.name, entity=letter.stream, why=why)
         records: Sequence[Recorded] = [record for record in page if record.position <= until]
-        batch = self.sort(records, ())
-        return {**batch.foreign, **await self._output.take(db, batch.wanted)}, records[
-            -1
-        ].sequence if records else after
+        batch, last = self.sort(records, ()), records[-1].sequence if records else after
+        return {**batch.foreign, **await self._output.take(db, batch.wanted)}, last
+
+
+async def _deletion_after(store: Store, letter: Letter, until: int) -> int:
+    """Returns the sequence of the entity's newest deletion, if that lies between the letter and a position. Else 0."""
+    sequence = await newest_origin(store, letter.stream, None, None)
+    found = await store.read_stream(letter.stream, after=sequence - 1, limit=1) if sequence > letter.sequence else []
+    return sequence if found and found[0].position <= until else 0
 
 
 def letters_text(count: int) -> str:

@@ -10,6 +10,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.causal import CausalReader
+from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.letters import Letter
 from actorkit.projection.projector import Projector
@@ -89,6 +90,7 @@ class OrderedProjector(Projector):
         failure = next(iter((await self._output.take(db, wanted)).values()), failure)
         consumed = _before(records, failure)
         await self._settle(db, letters, consumed, failure)
+        await forget_deleted(db, self._output, consumed)
         by_shard: dict[int, list[Recorded]] = {}
         for record in consumed:
             by_shard.setdefault(record.shard, []).append(record)

@@ -20,11 +20,11 @@ from actorkit.journal.protocols import Recorded
 from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
-from actorkit.projection.kept import STATE, is_passing, upsert
+from actorkit.projection.kept import KEEPS_ROWS, STATE, is_passing, upsert
 from actorkit.projection.names import quoted
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
 from actorkit.projection.settings import ProjectionSettings
-from actorkit.projection.table import Table
+from actorkit.projection.table import Table, deletes_rows
 
 __all__ = ["Output", "Rows", "by_stream", "is_ended", "output_of"]
 
@@ -38,6 +38,10 @@ class Output(ABC):
     """Set: it changes nothing in the database. It gets no connection, and may be given the same events again."""
     ordered = False
     """True if ``take`` stops at the first failure, for all entities."""
+    has_rows = False
+    """True for a ``Table``."""
+    deletes_rows = False
+    """True if an entity's deletion undoes all its earlier events."""
     names_indexes = False
     """True if the names of its indexes are generated."""
     convertible: Mapping[str, str] = {}
@@ -49,6 +53,11 @@ class Output(ABC):
         self.version = version
         self.sources = sources
         self.tables = tables
+
+    @property
+    def events(self) -> set[str]:
+        """What the state row lists as ``events`` for this release."""
+        return self.sources.names | ({KEEPS_ROWS} if self.tables and not self.deletes_rows else set())
 
     @property
     def excludes_old(self) -> bool:
@@ -140,11 +149,12 @@ async def _failure_of(
 class Rows(Output):
     """The rows of a ``Table``. Those of many entities are read, changed and stored together."""
 
-    names_indexes = True
+    has_rows = names_indexes = True
 
     def __init__(self, table: type[Table], dialect: str) -> None:
         self._table = table
         self._dialect = dialect
+        self.deletes_rows = deletes_rows(table)
         sources = Sources(table, table.handlers, () if table.entity is None else (table.entity,))
         super().__init__(table.table_name, table.table_version, sources, {})
         self.store_as_json(())

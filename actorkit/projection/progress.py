@@ -31,8 +31,9 @@ class Progress:
         positions = sa.func.aggregate_strings(position, " ")
         events = sa.select(STATE.c.events).where(self.mine(STATE)).scalar_subquery()
         self._read_positions = sa.select(positions).where(mine)
-        self._read_cursors = sa.select(sa.func.aggregate_strings(position + " " + CURSOR.c.digest, ",")).where(mine)
-        self._read_moved = sa.select(positions, events).where(mine, CURSOR.c.mover == sa.bindparam("mover"))
+        cursor = position + " " + CURSOR.c.digest + " " + CURSOR.c.mover
+        self._read_cursors = sa.select(sa.func.aggregate_strings(cursor, ",")).where(mine)
+        self._read_moved = sa.select(positions, events).where(mine, CURSOR.c.mover.like(sa.bindparam("mover")))
         self._update = sa.update(CURSOR).where(
             mine, CURSOR.c.shard == sa.bindparam("this"), CURSOR.c.position == sa.bindparam("after")
         )
@@ -55,7 +56,7 @@ class Progress:
     async def cursors(self, db: AsyncConnection) -> dict[int, Cursor]:
         text: str | None = await db.scalar(self._read_cursors)
         rows = [each.split(" ") for each in text.split(",")] if text else []
-        return {int(shard): Cursor(int(position), digest) for shard, position, digest in rows}
+        return {int(shard): Cursor.parse(int(position), digest, mover) for shard, position, digest, mover in rows}
 
     async def add(self, db: AsyncConnection, positions: Mapping[int, int]) -> None:
         """Creates the cursors that do not exist yet."""
@@ -81,14 +82,14 @@ class Progress:
 
         Returns the pages that were passed, and the events that any release of the projection handles.
         """
-        mover = secrets.token_hex(8)
+        token = secrets.token_hex(8)
         # Sorted, so that two processes cannot deadlock.
         rows = [
-            {"this": shard, "after": after.position, "position": last.position, "digest": last.digest, "mover": mover}
+            _row(shard, after.position, last, token)
             for shard, after, last, _ in sorted(pages, key=lambda page: page.shard)
         ]
         await db.execute(self._update, rows)
-        positions, events = (await db.execute(self._read_moved, {"mover": mover})).one()
+        positions, events = (await db.execute(self._read_moved, {"mover": f"{token}/%"})).one()
         moved = _positions_in(positions)
         return [page for page in pages if page.shard in moved], events or []
 
@@ -99,7 +100,7 @@ class Progress:
         return await db.scalar(sa.select(CURSOR.c.position).where(*this)) or 0
 
     async def set_digests(self, cursors: Mapping[int, Cursor]) -> None:
-        rows = [{"this": shard, "after": at.position, "digest": at.digest} for shard, at in sorted(cursors.items())]
+        rows = [_row(shard, at.position, at, "") for shard, at in sorted(cursors.items())]
         async with self.writing() as db:
             await db.execute(self._update, rows)
 
@@ -110,9 +111,13 @@ class Progress:
             stored, state = (await self.cursors(db)).get(broken.shard), await self.state(db)
             if stored is None or state is None:
                 return
-            if stored.digest == broken.cursor.digest and stored.position >= broken.cursor.position:
+            if stored[1:] == broken.cursor[1:] and stored.position >= broken.cursor.position:
                 journal = str(Followed.parse(state.journal)._replace(stopped=broken.reason))
                 await db.execute(sa.update(STATE).where(self.mine(STATE)).values(journal=journal, problem=problem))
+
+
+def _row(shard: int, after: int, at: Cursor, token: str) -> dict[str, Any]:
+    return {"this": shard, "after": after, "position": at.position, "digest": at.digest, "mover": at.mover(token)}
 
 
 def covers(positions: Mapping[int, int], heads: Mapping[int, int]) -> bool:

@@ -7,6 +7,7 @@ comes second moves nothing and stores nothing. So any number of processes may ru
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
@@ -20,6 +21,10 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit.errors import JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.persistence.origins import Deleted
+from actorkit.persistence.records import stamp_of
+from actorkit.projection.cursors import digest_of
+from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.health import WAITS, Health, ProjectionStopped
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
@@ -73,6 +78,8 @@ class Projector:
         self._own: set[int] = set()
         """The shards that this process read last."""
         self._mark: object = None
+        has_keep = any(type.cls.__keep__ is not None for type in output.sources.types.values())
+        self._may_miss_events = has_keep and not output.deletes_rows
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
@@ -179,7 +186,8 @@ class Projector:
     async def _store(self, pages: Sequence[Page]) -> Sequence[Page]:
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
-            batch = self._letters.sort(_records(moved), await self._letters.waiting(db))
+            records = await forget_deleted(db, self._output, [*_records(moved)])
+            batch = self._letters.sort(records, await self._letters.waiting(db))
             await self._letters.add(db, {**batch.foreign, **await self._traced.take(db, batch.wanted)}.values())
         return moved
 
@@ -190,6 +198,7 @@ class Projector:
         failures = await self._traced.take(None, before.wanted)
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
+            await forget_deleted(db, self._output, [*_records(moved)])
             # Meanwhile a dead letter may have been resolved, and another release may have started.
             waiting = await self._letters.waiting(db)
             behind = {stream: each for stream, each in before.behind.items() if stream not in waiting}
@@ -199,10 +208,31 @@ class Projector:
         return moved
 
     async def _move(self, db: AsyncConnection, pages: Sequence[Page]) -> list[Page]:
-        moved, events = await self._progress.move(db, pages)
+        moved, events = await self._progress.move(db, [self._with_evidence(page) for page in pages])
         self._letters.handled_anywhere(events)
         self._is_stale |= len(moved) < len(pages)
         return moved
+
+    def _with_evidence(self, page: Page) -> Page:
+        """Gives the page's end the anchor and the stamp of all that was consumed up to there."""
+        before, type_of = self._cursors[page.shard], self._output.sources.type_of
+        anchor, stamp = before.anchor, stamp_of(page.records[-1].metadata) if page.records else before.stamp
+        for record in reversed(page.records):
+            if record.sequence and (type := type_of(record)) is not None:
+                anchor = digest_of(record) if type.cls.__keep__ is None else ""
+                break
+        return page._replace(last=page.last._replace(anchor=anchor, stamp=stamp))
+
+    def _warn_of_removal(self, pages: Sequence[Page]) -> None:
+        """Retention does not wait for projections. Warns once if it may have removed events before they were read."""
+        for record in _records(pages):
+            type = self._output.sources.type_of(record) if record.type == Deleted.event_name else None
+            keep = None if type is None else type.cls.__keep__
+            if keep is not None and record.time_us / 1e6 < time.time() - keep.total_seconds():
+                why = "the entity was deleted more than keep_deleted ago, so its earlier events may have been removed"
+                _log.warning("projection.events_removed", projection=self._output.name, entity=record.stream, why=why)
+                self._may_miss_events = False
+                return
 
     def _begins(self, firsts: Sequence[Recorded]) -> None:
         """Takes note of a batch's oldest records, before anything can fail."""
@@ -211,6 +241,8 @@ class Projector:
     def _moved(self, pages: Sequence[Page]) -> None:
         """Takes note of the pages that were committed."""
         if pages:
+            if self._may_miss_events:
+                self._warn_of_removal(pages)
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
             self._traced.passed({page.shard: page.last.position for page in pages})
             self._cursors |= {page.shard: page.last for page in pages}

@@ -1,50 +1,33 @@
 """Reads the shards' logs, and checks that they still are the logs that a projection has followed.
 
-A cursor holds a position and a digest of the record there. Every read begins with that record, so a journal that was
-restored, or that lost commits in a fail-over, is noticed even after it has grown past the cursor again.
-
-Records that retention has removed are skipped. A cursor that rests on one holds the gap's epoch as its digest.
+Every read begins with the record at the cursor, so a journal that was restored, or that lost commits in a fail-over, is
+noticed even after it has grown past the cursor again. Records that retention has removed are skipped.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from hashlib import blake2b
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import Gap, Gaps, gaps_in
+from actorkit.journal.removal import Gap, gaps_in
+from actorkit.projection.cursors import BrokenLog, Cursor, check_record, check_removed, digest_of
 
-__all__ = ["BrokenLog", "Cursor", "Page", "ShardReader", "check_cursors", "heads_of", "oldest_unread", "read_pages"]
-
-_REMOVED: Final = "removed-"
-
-
-class Cursor(NamedTuple):
-    """The position of the last record that a projection has consumed from one shard."""
-
-    position: int
-    digest: str = ""
-    """``position:hash`` of a consumed record. Release 7f5fd7a moves cursors without it, so it may be missing or old."""
-
-    @classmethod
-    def at(cls, record: Recorded) -> Cursor:
-        head = f"{record.stream}\0{record.sequence}\0{record.time_us}\0{record.type}\0".encode()
-        digest = blake2b(head + record.metadata + record.payload, digest_size=8).hexdigest()
-        return cls(record.position, f"{record.position}:{digest}")
-
-    @classmethod
-    def in_gap(cls, gap: Gap, position: int) -> Cursor:
-        return cls(position, f"{position}:{_REMOVED}{gap.epoch}")
-
-    @property
-    def digested(self) -> int:
-        """The position of the record that ``digest`` describes, or 0."""
-        return int(self.digest.partition(":")[0] or 0)
+__all__ = [
+    "BrokenLog",
+    "Cursor",
+    "Page",
+    "ShardReader",
+    "check_cursors",
+    "has_consumed_from",
+    "heads_of",
+    "oldest_unread",
+    "read_pages",
+]
 
 
 class Page(NamedTuple):
@@ -54,14 +37,6 @@ class Page(NamedTuple):
     after: Cursor
     last: Cursor
     records: list[Recorded]
-
-
-class BrokenLog(Exception):
-    """A shard's log does not continue from a cursor. ``reason`` is ``diverged`` or ``gap``."""
-
-    def __init__(self, reason: str, shard: int, cursor: Cursor, text: str) -> None:
-        super().__init__(text)
-        self.reason, self.shard, self.cursor = reason, shard, cursor
 
 
 async def heads_of(store: Store, shards: Sequence[int] | None = None) -> dict[int, int]:
@@ -99,27 +74,23 @@ async def _read_pages(store: Store, cursors: Mapping[int, Cursor], until: Mappin
     short = {shard: (start, end) for shard, (start, end) in ranges.items() if len(found.get(shard, ())) < end - start}
     gaps = await gaps_in(store, short)
     pages: list[Page] = []
+    removed: dict[int, Gap] = {}
     for shard, (start, end) in ranges.items():
         cursor, records = cursors[shard], found.get(shard, [])
         if store.capabilities.gapless_positions and shard in short:
             _check_complete(shard, cursor, gaps.first_lost(shard, start, end, (each.position for each in records)))
         before = records.pop(0) if records and records[0].position == cursor.position else None
-        if 0 < cursor.position == cursor.digested and not _is_at(shard, cursor, before, gaps):
-            text = f"record {cursor.position} of shard {shard} is not the one that it consumed"
-            raise BrokenLog("diverged", shard, cursor, f"{text}, so the journal was restored or has lost commits")
+        if 0 < cursor.position == cursor.digested:
+            if before is None and (gap := gaps.at(shard, cursor.position)) is not None:
+                removed[shard] = gap
+            else:
+                check_record(shard, cursor, before)
         if (gap := gaps.at(shard, end)) is not None and end > cursor.position:
             pages.append(Page(shard, cursor, Cursor.in_gap(gap, gap.last), records))
         elif records:
             pages.append(Page(shard, cursor, Cursor.at(records[-1]), records))
+    await check_removed(store, cursors, removed)
     return pages
-
-
-def _is_at(shard: int, cursor: Cursor, record: Recorded | None, gaps: Gaps) -> bool:
-    """True if the log has at the cursor what it had when the cursor was moved there, or has removed that record."""
-    if record is not None:
-        return Cursor.at(record) == cursor
-    gap = gaps.at(shard, cursor.position)
-    return gap is not None and (_REMOVED not in cursor.digest or Cursor.in_gap(gap, cursor.position) == cursor)
 
 
 def _check_complete(shard: int, cursor: Cursor, lost: tuple[int, int] | None) -> None:
@@ -129,16 +100,29 @@ def _check_complete(shard: int, cursor: Cursor, lost: tuple[int, int] | None) ->
 
 
 async def check_cursors(store: Store, cursors: Mapping[int, Cursor]) -> dict[int, Cursor]:
-    """Compares the digests with the journal, and returns current ones for the cursors that lack them.
+    """Compares the cursors with the journal, and returns current evidence for those that lack it.
 
     Raises ``BrokenLog``.
     """
-    digested = {shard: Cursor(each.digested, each.digest) for shard, each in cursors.items() if each.digest}
+    digested = {shard: each._replace(position=each.digested) for shard, each in cursors.items() if each.digest}
     await read_pages(store, digested, {shard: each.position for shard, each in digested.items()})
-    old = {
-        shard: (each.position - 1, each.position) for shard, each in cursors.items() if each.digested < each.position
-    }
-    return {record.shard: Cursor.at(record) for record in await store.read_logs(old)} if old else {}
+    old = {shard: (at.position - 1, at.position) for shard, at in cursors.items() if at.position and not at.is_whole}
+    found = {record.shard: Cursor.at(record) for record in (await store.read_logs(old) if old else ())}
+    gaps = await gaps_in(store, {shard: each for shard, each in old.items() if shard not in found})
+    return {gap.shard: Cursor.in_gap(gap, old[gap.shard][1]) for gap in gaps.all} | found
+
+
+async def has_consumed_from(store: Store, cursors: Mapping[int, Cursor], heads: Mapping[int, int]) -> bool:
+    """True if the cursors prove that the journal has what they have passed, whatever its identity is."""
+    moved = {shard: at for shard, at in cursors.items() if at.position}
+    if not moved or any(not at.digested == at.position <= heads.get(shard, 0) for shard, at in moved.items()):
+        return False
+    try:
+        await check_cursors(store, moved)
+    except BrokenLog:
+        return False
+    found = await store.read_logs({shard: (at.position - 1, at.position) for shard, at in moved.items()})
+    return any(digest_of(record) == moved[record.shard].digest for record in found)
 
 
 class ShardReader:
@@ -161,7 +145,7 @@ class ShardReader:
         ahead, self._ahead = self._ahead, None
         pages = [] if ahead is None else await ahead
         # Another process may have consumed some of it meanwhile.
-        pages = [page for page in pages if cursors.get(page.shard) == page.after]
+        pages = [page for page in pages if cursors.get(page.shard, ())[:2] == page.after[:2]]
         pages = pages or await self._read(shards, cursors)
         if sum(page.last.position - page.after.position for page in pages) >= self._records_max:
             after = {**cursors, **{page.shard: page.last for page in pages}}

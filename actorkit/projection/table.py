@@ -18,7 +18,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.origins import Deleted
 from actorkit.projection.events import EventHandler, handlers_of
 
-__all__ = ["DeletedKey", "Table", "key"]
+__all__ = ["DeletedKey", "Table", "deletes_rows", "key"]
 
 _OWN: Final = frozenset({"table_name", "table_version", "key_name", "version_name", "handlers", "entity", "indexes"})
 
@@ -55,6 +55,11 @@ def key(type: type[Any] = str) -> Any:
 
 def _delete_rows(row: Table, _: Deleted) -> None:
     Table.delete(row)
+
+
+def deletes_rows(table: type[Table]) -> bool:
+    """True if the table has no method of its own for ``Deleted``, so that a deletion undoes all earlier events."""
+    return table.handlers[Deleted].function is _delete_rows
 
 
 class TableMeta(msgspec.StructMeta):

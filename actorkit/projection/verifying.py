@@ -19,16 +19,19 @@ from prometheus_client import Gauge
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.ids import shard_of
+from actorkit.journal.listing import all_streams
 from actorkit.journal.protocols import Store
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence import models
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.meaning import canonical
 from actorkit.projection.columns import Columns
 from actorkit.projection.events import Sources, cause_of
+from actorkit.projection.health import stored_problem
 from actorkit.projection.kept import CURSOR, LETTER, WAITING
 from actorkit.projection.layout import json_columns_of
-from actorkit.projection.table import DeletedKey, Table
+from actorkit.projection.table import DeletedKey, Table, deletes_rows
 
 __all__ = ["verify_table"]
 
@@ -42,6 +45,9 @@ _WRONG = Gauge(
 )
 _LEFT_OUT = Gauge(
     "actorkit_verified_left_out", "Entities that the last verification skipped because of dead letters.", ["table"]
+)
+_FAILED = Gauge(
+    "actorkit_verified_failed", "1 if the last verification could not be completed, so its results are old.", ["table"]
 )
 
 
@@ -65,8 +71,25 @@ async def verify_table(
 
     Those are left out of which an event is put aside; one that was dropped counts as if it had not happened. Shards of
     which the table lacks something that was there at the beginning, or in which something happens all the time, are
-    looked at again, with pauses of ``delay_max_s`` in all, and then named.
+    looked at again, with pauses of ``delay_max_s`` in all, and then named. A table that cannot follow this
+    journal, as after a restore, has that as its first fault.
     """
+    failed = _FAILED.labels(table.table_name)
+    try:
+        compared, left_out, wrong = await _verify(store, engine, table, progress, delay_max_s)
+    except Exception:
+        failed.set(1)
+        raise
+    failed.set(0)
+    _COMPARED.labels(table.table_name).set(compared)
+    _LEFT_OUT.labels(table.table_name).set(left_out)
+    _WRONG.labels(table.table_name).set(len(wrong))
+    return compared, left_out, wrong
+
+
+async def _verify(
+    store: Store, engine: AsyncEngine, table: type[Table], progress: Callable[[str, int, int], None], delay_max_s: float
+) -> tuple[int, int, list[str]]:
     (entity_type,) = Sources(table, table.handlers, () if table.entity is None else (table.entity,)).types.values()
     columns = Columns(table, engine.dialect.name)
     async with engine.connect() as db:
@@ -75,10 +98,11 @@ async def verify_table(
     heads = {each.shard: each.head for each in await store.status()}
     streams: dict[int, list[str]] = {shard: [] for shard in range(store.shards)}
     last = ""
-    while page := await store.streams(entity_type.name, after=last, limit=10_000):
+    while page := await all_streams(store, entity_type.name, after=last, limit=10_000):
         for last in page:
             streams[shard_of(last, store.shards)].append(last)
-    wrong: list[str] = []
+    problem = await stored_problem(store, engine, table.table_name, table.table_version)
+    wrong = [f"{table.table_name} {table.table_version} is stopped: {problem}"] if problem else []
     compared, left_out, total = 0, 0, sum(map(len, streams.values()))
     left = [shard for shard, names in streams.items() if names]
     for pauses_left in range(math.ceil(delay_max_s / _AGAIN_S), -1, -1):
@@ -112,9 +136,6 @@ async def verify_table(
     wrong += await _without_entity(
         store, engine, columns, entity_type.name, {name for some in streams.values() for name in some}
     )
-    _COMPARED.labels(table.table_name).set(compared)
-    _LEFT_OUT.labels(table.table_name).set(left_out)
-    _WRONG.labels(table.table_name).set(len(wrong))
     return compared, left_out, wrong
 
 
@@ -143,6 +164,8 @@ async def _made(
     """The rows that the events up to a position of the shard give: one, or one for each version."""
     id, table = stream.partition("/")[2], columns.row
     row, rows, after, exists = table(**{table.key_name: id}), list[_Row](), 0, False
+    if deletes_rows(table):
+        after = await _before_deletion(store, stream, until)
     while page := await store.read_stream(stream, after=after, limit=_PAGE):
         for record in page:
             if record.position > until or not record.type or (stream, record.sequence) in dropped:
@@ -162,6 +185,17 @@ async def _made(
                 rows.append(_comparable(row))
         after = page[-1].sequence
     return [_comparable(row)] if exists and not rows else rows
+
+
+async def _before_deletion(store: Store, stream: str, until: int) -> int:
+    """The sequence before the entity's last deletion up to a position, or 0. The events up to there leave no row."""
+    sequence = await newest_origin(store, stream, None, None)
+    while sequence:
+        found = await store.read_stream(stream, after=sequence - 1, limit=1)
+        if found and found[0].position <= until:
+            return sequence - 1
+        sequence = await newest_origin(store, stream, sequence - 1, None)
+    return 0
 
 
 def _comparable(row: Table) -> _Row:

@@ -12,6 +12,8 @@ import aiokafka
 from aiokafka.errors import KafkaError
 
 from actorkit.journal.protocols import Store
+from actorkit.journal.removal import gaps_in
+from actorkit.projection.events import cause_of
 from actorkit.projection.kafka import KafkaSink, Topic, described, options_for
 
 __all__ = ["TopicReport", "verify_topic"]
@@ -19,7 +21,8 @@ __all__ = ["TopicReport", "verify_topic"]
 _PAGE: Final = 1_000
 _FAULTS_MAX: Final = 100
 _SILENT_MAX_MS: Final = 30_000
-_FIND: Final = "SELECT min(time_ms), min(CASE WHEN number > ? THEN number END) FROM seen WHERE id = ? AND digest = ?"
+_FIND: Final = """SELECT min(time_ms), min(CASE WHEN number > ? THEN number END) FROM seen
+    WHERE id = ? AND digest = ? AND at = ?"""
 
 
 class TopicReport(NamedTuple):
@@ -28,22 +31,30 @@ class TopicReport(NamedTuple):
     """The longest time from an event to its first message."""
     faults: list[str]
     """The first hundred."""
+    lost: int = 0
+    """The number of published events that the journal does not have: a restore has lost them, or retention has
+    removed them."""
 
 
 async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) -> TopicReport:
     """Checks that the topic has each entity's events up to these positions, in order. Repeats are allowed."""
     topic, faults, events, delay_s = Topic(sink, 0), list[str](), 0, 0.0
     with closing(sqlite3.connect("")) as index:
-        index.execute("CREATE TABLE seen (number INTEGER PRIMARY KEY, id BLOB, digest BLOB, time_ms INTEGER)")
+        index.execute("CREATE TABLE seen (number INTEGER PRIMARY KEY, id BLOB, digest BLOB, time_ms INTEGER, at BLOB)")
         try:
-            await _read_topic(sink, index)
+            await _read_topic(sink, topic.source, index)
         except KafkaError as error:
             raise ConnectionError(f"The topic {sink.topic} cannot be read: {described(error)}") from error
         index.execute("CREATE INDEX by_id ON seen (id)")
         for shard, head in heads.items():
             last: dict[str, int] = {}
             for after in range(0, head, _PAGE):
-                for record in await store.read_logs({shard: (after, min(after + _PAGE, head))}):
+                records = await store.read_logs({shard: (after, until := min(after + _PAGE, head))})
+                if store.capabilities.gapless_positions and len(records) < until - after:
+                    gaps = await gaps_in(store, {shard: (after, until)})
+                    if missing := gaps.first_lost(shard, after, until, (record.position for record in records)):
+                        faults.append(f"record {missing[0]} of shard {shard} is missing from the journal")
+                for record in records:
                     id = f"{record.stream}/{record.sequence}"
                     try:
                         message = topic.message(record) if topic.sources.wants(record) else None
@@ -53,17 +64,29 @@ async def verify_topic(store: Store, sink: KafkaSink, heads: Mapping[int, int]) 
                     if message is None:
                         continue
                     events += 1
-                    wanted = last.get(record.stream, 0), id.encode(), sha256(message.value).digest()
+                    at = dict(message.headers)["ce_time"]
+                    wanted = last.get(record.stream, 0), id.encode(), sha256(message.value).digest(), at
                     time_ms, number = index.execute(_FIND, wanted).fetchone()
+                    index.execute("DELETE FROM seen WHERE id = ? AND at = ?", (id.encode(), at))
                     if number is None:
                         faults.append(f"{id} is {'missing or has other data' if time_ms is None else 'out of order'}")
                     else:
                         last[record.stream], delay_s = number, max(delay_s, time_ms / 1e3 - record.time_us / 1e6)
                 del faults[_FAULTS_MAX:]
-    return TopicReport(events, delay_s, faults)
+        lost = 0
+        for published, at in index.execute("SELECT DISTINCT id, at FROM seen WHERE id IS NOT NULL"):
+            lost += not await _is_stored(store, published.decode(errors="replace"), at)
+    return TopicReport(events, delay_s, faults, lost)
 
 
-async def _read_topic(sink: KafkaSink, index: sqlite3.Connection) -> None:
+async def _is_stored(store: Store, id: str, at: bytes) -> bool:
+    """True if the journal has a published event. After a restore, its id may name another event of a later time."""
+    stream, _, sequence = id.rpartition("/")
+    found = await store.read_stream(stream, after=int(sequence) - 1, limit=1) if sequence.isdecimal() else []
+    return any((cause_of(each).id, cause_of(each).time.isoformat().encode()) == (id, at) for each in found)
+
+
+async def _read_topic(sink: KafkaSink, source: bytes, index: sqlite3.Connection) -> None:
     # Without a group, the consumer gets all partitions and moves nobody's offsets.
     options = options_for(aiokafka.AIOKafkaConsumer, sink) | {"auto_offset_reset": "earliest", "group_id": None}
     consumer: Any = aiokafka.AIOKafkaConsumer(sink.topic, **options)
@@ -76,7 +99,11 @@ async def _read_topic(sink: KafkaSink, index: sqlite3.Connection) -> None:
                 batch = (await consumer.getmany(partition, timeout_ms=_SILENT_MAX_MS)).get(partition, ())
                 if not batch and await consumer.position(partition) < end:
                     raise ConnectionError(f"The topic {sink.topic} cannot be read: the broker does not answer")
-                rows = [(dict(m.headers).get("ce_id"), sha256(m.value or b"").digest(), m.timestamp) for m in batch]
-                index.executemany("INSERT INTO seen VALUES (NULL, ?, ?, ?)", rows)
+                rows = [
+                    (headers.get("ce_id"), sha256(each.value or b"").digest(), each.timestamp, headers.get("ce_time"))
+                    for each in batch
+                    if (headers := dict(each.headers)).get("ce_source") == source
+                ]
+                index.executemany("INSERT INTO seen VALUES (NULL, ?, ?, ?, ?)", rows)
     finally:
         await consumer.stop()

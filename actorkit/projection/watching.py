@@ -12,11 +12,11 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.journal.protocols import Store
-from actorkit.projection.health import WAITS, ProjectionStopped, broken_problem, journal_problem
+from actorkit.projection.health import WAITS, ProjectionStopped, journal_problem, stored_problem
 from actorkit.projection.kept import LETTER, STATE, WAITING
 from actorkit.projection.letters import letters_text
 from actorkit.projection.progress import Progress, covers
-from actorkit.projection.reading import BrokenLog, check_cursors, heads_of
+from actorkit.projection.reading import heads_of
 
 __all__ = ["wait_for"]
 
@@ -56,10 +56,8 @@ async def wait_for(
         if is_done or is_stalled or state.state == "paused":
             break
         await asyncio.sleep(_POLL_S)
-    try:
-        await check_cursors(store, cursors)
-    except BrokenLog as broken:
-        raise ProjectionStopped(f"{name} {version} is stopped: {broken_problem(broken, name, version)}.") from None
+    if why := await stored_problem(store, engine, name, version):
+        raise ProjectionStopped(f"{name} {version} is stopped: {why}.")
     if not is_done:
         raise ProjectionStopped(f"{name} {version} {_why_stalled(state)}")
     if waiting:
