@@ -62,7 +62,7 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
     def poke(self, arguments: bytes, quiet_us: int, at_most_us: int | None) -> str:
         """Replace the arguments and postpone the start. Returns the id of the coming run."""
         state, now_us = self.state, self.context.now_us
-        run_id = state.run_id or f"{self.entity_id.partition('/')[2]}~{self.context.new_id()[:16]}"
+        run_id = state.run_id or f"{self.entity_id.partition('/')[2]}~{self._burst_id()[:16]}"
         first_us = state.first_us or now_us
         due_us = now_us + quiet_us if at_most_us is None else min(now_us + quiet_us, first_us + at_most_us)
         # The reminder carries this caller's context to the run, so it is replaced even if its time stays.
@@ -93,6 +93,11 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
         self.emit(Fired(state.run_id))
         self._remind(now_us + _DELETE_AFTER_US)
         checkpoint_if_due(self)
+
+    def _burst_id(self) -> str:
+        """A workflow step that a restore repeats gets the same id again. Other keys expire, and may then be reused."""
+        call = self.context.call
+        return call.key if call.key is not None and call.driver is not None else self.context.new_id()
 
     def _remind(self, at_us: int) -> None:
         self.remind("fire", self.fire(), after=(at_us - self.context.now_us) * _MICROSECOND)

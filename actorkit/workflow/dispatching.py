@@ -336,7 +336,8 @@ class Dispatcher:
 
     def _key_of(self, step: Step[Any]) -> str:
         """The same for all attempts of the step, and for no other step of any run."""
-        named = f"{self._stream}\n{self._saver.began_at}{self._saver.key_salt}\n{step.name}\n{step.number}"
+        scope = self._saver.key_scopes[isinstance(step.work, FunctionCall)]
+        named = f"{self._stream}\n{scope}\n{step.name}\n{step.number}"
         if step.key in self._dropped:
             first, asked = self._dropped[step.key], step.digest + (step.request.exact if step.request else b"")
             if first != asked and not step.has_digest(first):

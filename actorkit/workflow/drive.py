@@ -27,6 +27,7 @@ from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.dispatching import Dispatcher
 from actorkit.workflow.execution import BodyRefused, Ending, Execution, Failed, Replaced, Returned, Unfit
 from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, TOO_LONG, Activity, CancelledBefore, Late, Situation
+from actorkit.workflow.identity import scopes_of
 from actorkit.workflow.outcomes import CANCELLED, OVERTAKING, StepOutcome, checked_refusal
 from actorkit.workflow.parts import Channels
 from actorkit.workflow.reading import HistoryReader, prepare, replay
@@ -271,7 +272,7 @@ class Drive:
         """Makes an execution, and runs it until it waits. Raises ``Unfit``."""
         replayed = self._replayed
         execution, body = prepare(self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying)
-        self._saver.key_salt = f"+{began.seed}" if began.salted else ""
+        self._saver.key_scopes = scopes_of(began, rules)
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:

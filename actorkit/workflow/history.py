@@ -21,15 +21,18 @@ import msgspec
 
 from actorkit.errors import Rejected, RunCancelled, RunTerminated
 from actorkit.ids import PersistenceId
+from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.encoding import CONTENT_MAX_BYTES
+from actorkit.persistence.housekeeping import delete_if_possible
 from actorkit.persistence.signatures import Signature
 from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.failures import KEEPS_INTERRUPTING
+from actorkit.workflow.identity import first_seed, key_scope, next_seed
 from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import REWOUND, StepOutcome, encode_outcomes, refusal_as_stored
 from actorkit.workflow.parts import ChannelParts, Cut
@@ -196,13 +199,15 @@ class Situation(msgspec.Struct, frozen=True):
     cuts: tuple[Cut, ...] = ()
     signalled: int = 0
     """The number of the newest signal."""
+    removals: int = 0
+    """The number of runs of this id that retention had removed before."""
 
 
 class RunStatus(msgspec.Struct, frozen=True):
     """The phase of a run, and what the run is doing."""
 
     phase: str
-    """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if the run was never started."""
+    """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if it was never started, or was removed."""
     why: str
     """Why the run is not progressing, or why it was rejected, in words."""
     waits: dict[str, str]
@@ -218,12 +223,14 @@ class RunStatus(msgspec.Struct, frozen=True):
 
 
 class Expiry(msgspec.Struct, frozen=True):
-    """The answer of a run that retention has asked to delete itself."""
+    """What retention has to know of a finished run before it has the run delete itself."""
 
     deleted_at: int = 0
     """The sequence of the deletion; 0: the run is still there."""
     parents: tuple[str, ...] = ()
-    """The runs that may still want its result. Retention asks again once they have ended."""
+    """The runs that may still want its result."""
+    removals: int | None = None
+    """The number of removed runs of this id with which it began, if that is known."""
 
 
 def situation_of(state: RunState, version: int) -> Situation:
@@ -245,7 +252,12 @@ def situation_of(state: RunState, version: int) -> Situation:
         dict(state.channels),
         state.cuts,
         state.signalled,
+        state.removals or 0,
     )
+
+
+def _is_absent(state: RunState) -> bool:
+    return not state.phase
 
 
 class RunHistory(
@@ -269,6 +281,7 @@ class RunHistory(
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
+    __is_absent__ = staticmethod(_is_absent)
 
     # ------------------------------------------------------------------------------------------------ asked by anybody
 
@@ -377,7 +390,10 @@ class RunHistory(
             )
         cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
         # Limits know an execution by its seed, so all tickets of the old seed are void, even those under way.
-        seed = self._new_seed() if returns_permits else 0
+        seed = 0
+        if returns_permits:
+            self._void_tickets()
+            seed = self._random_seed()
         self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
         if returns_permits:
             outcome = StepOutcome(REWOUND, 0, b"", self.context.now_us, msgspec.msgpack.encode(seed))
@@ -431,15 +447,22 @@ class RunHistory(
             if (signal.name, signal.value) == (name, value):
                 self.emit(Heard(signal.number))
 
-    @command
-    def expire(self, ended_us: int, ended_parents: tuple[str, ...]) -> Expiry:
-        """Deletes the run that ended at this time, unless it has restarted or has other parents than these."""
+    @query
+    def expirable(self, ended_us: int) -> Expiry | None:
+        """``None`` if the run that ended at this time has restarted or is gone."""
         state = self.state
-        if state.phase not in (Phase.DONE, Phase.REFUSED) or state.began_us > ended_us:
+        return Expiry(0, tuple(state.parents), state.removals) if self._has_ended_by(ended_us) else None
+
+    @command
+    def expire(self, ended_us: int, ended_parents: tuple[str, ...], removals: int | None = None) -> Expiry:
+        """Deletes the run that ended at this time, unless it has restarted or has other parents than these.
+
+        ``removals`` is the journal's count for this id, which includes this run.
+        """
+        if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
-        if not set(state.parents).issubset(ended_parents):
-            return Expiry(parents=tuple(state.parents))
         self.delete()
+        cast("Entity", self._entity).removals = removals
         return Expiry(deleted_at=self.version)
 
     @query
@@ -460,8 +483,7 @@ class RunHistory(
     def ending(self) -> tuple[bytes, bytes] | None:
         """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
         state = self.state
-        if not state.phase:
-            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started.")
+        self._check_exists()
         return (state.result, state.refusal) if state.is_over else None
 
     # ----------------------------------------------------------------------------------------- asked by whoever runs it
@@ -508,6 +530,9 @@ class RunHistory(
         is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(KEEPS_INTERRUPTING))
         self.context.note = RunNote(phase, is_active, step, now.failures, storable(why))
         return phase != to.phase and phase == Phase.RUNNING
+
+    def _has_ended_by(self, ended_us: int) -> bool:
+        return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
 
     def _check_signals(self, to: Advance) -> None:
         """Raises ``Late`` if the function has heard a signal that was lost, and ``CancelledBefore``."""
@@ -575,23 +600,38 @@ class RunHistory(
 
     def _begin(self, beginning: Beginning, cause: bytes | None = None, *, first_digest: bytes = b"") -> None:
         cause = encode_cause(self.context.caused()) if cause is None else cause
-        seed = self._new_seed()
+        entity, state = cast("Entity", self._entity), self.state
+        services, is_first = entity.services, not state.phase
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
         if version > 1:
-            workflow = self.workflow
-            version = cast("Entity", self._entity).services.run_version(workflow.name, workflow.version, version)
+            version = services.run_version(self.workflow.name, self.workflow.version, version)
         sent_digest = digest if version < beginning.version else b""
-        digest = first_digest or digest
-        salted, parent = self._prepare_retention()
+        removals = entity.removals if is_first else state.removals
+        if not is_first:
+            self._void_tickets()
+            seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
+        elif removals is None:
+            seed = self._random_seed()
+        else:
+            seed = first_seed(journal_id(services.store), entity.stream, removals)
+        parent = self._prepare_retention()
+        uses_retention = self.context.feature is not None or services.features.was_used("retention")
+        salted = uses_retention if removals is None else removals > 0
         at, now_us = self.version + 1, self.context.now_us
-        self.emit(Began(version, arguments, digest, seed, at, now_us, RULES, cause, salted, parent, sent_digest))
+        scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
+        if scope and services.has_old_owners():
+            scope = ""
+        start = version, arguments, first_digest or digest, seed, at, now_us
+        self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope))
         self._wake()
 
-    def _new_seed(self) -> int:
-        """Returns the seed of the next execution, and tells limits that the current one has ended."""
+    def _void_tickets(self) -> None:
+        """Tells limits that the current execution has ended."""
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
+
+    def _random_seed(self) -> int:
         return int(self.context.new_id()[:16], 16) >> 1
 
     def _add_signal(self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False) -> None:
@@ -600,24 +640,23 @@ class RunHistory(
         if not for_next and (drive := self._drive()) is not None:
             drive.hear(self.state.signals[-1])
 
-    def _prepare_retention(self) -> tuple[bool, str]:
-        """Writes the checkpoint behind which earlier histories are removed. Returns ``salted`` and ``parent`` of the
-        history that begins."""
+    def _prepare_retention(self) -> str:
+        """Writes the checkpoint behind which earlier histories are removed. Returns the new history's ``parent``."""
         decision, keep, features = self.context, self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
-            return features.was_used("retention"), ""
-        # Release 7f5fd7a would give the steps other keys, so it must be locked out first.
+            return ""
+        # Release 7f5fd7a cannot read a checkpoint and ignores a salt, so it must be locked out first.
         decision.feature = "retention"
         period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
         if self.state.phase and self.state.began_us // period_us != decision.now_us // period_us:
             self.__checkpoint__()
         trace = decision.call.trace
-        return True, trace.causation if decision.call.key is not None and decision.call.driver is not None else ""
+        return trace.causation if decision.call.key is not None and decision.call.driver is not None else ""
 
     def _stay_removed(self) -> None:
         """Has retention remove the record that answering a message leaves, if the run is not there."""
-        if not self.state.phase and self.__keep__ is not None and self._features.is_on("deletion"):
-            self.delete()
+        if not self.state.phase and self.__keep__ is not None:
+            delete_if_possible(self)
 
     @property
     def _features(self) -> JournalFeatures:
@@ -654,9 +693,14 @@ class RunHistory(
         entity = cast("Entity", self._entity)
         return cast("LiveRun | None", entity.services.live_run(entity.stream))
 
-    def _check_under_way(self) -> None:
+    def _check_exists(self) -> None:
         if not self.state.phase:
-            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started.")
+            may_be_removed = self.__keep__ is not None or self._features.was_used("retention")
+            removed = ", or it has finished and retention has removed it" if may_be_removed else ""
+            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started{removed}.")
+
+    def _check_under_way(self) -> None:
+        self._check_exists()
         if self.state.is_over:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 

@@ -4,7 +4,8 @@ A reader long-polls the run's owner for the parts after an offset. The owner ans
 a timeout. So it keeps no state for readers that have gone.
 
 Each answer has a *life*, which the reader sends back. It names the newest cut of the channel and the attempt that is
-publishing, so the owner can tell which of the reader's parts may have been replaced.
+publishing, so the owner can tell which of the reader's parts may have been replaced. After a restore, or if the run's
+id is reused, any part may have been replaced; the life's *era* shows that.
 """
 
 from __future__ import annotations
@@ -216,7 +217,10 @@ class Listening:
         cuts = [cut for cut in situation.cuts if cut.channel == channel]
         has_ended = bool(situation.began_at) and situation.is_over
         tail = None if has_ended else self.source.tail(stream, channel)
-        life, offset = _life(cuts, tail) if situation.began_at else _NO_RUN, asked.offset
+        era = _era(self.journal, situation.removals)
+        life, offset = _life(cuts, tail, era) if situation.began_at else _NO_RUN, asked.offset
+        if situation.began_at and _is_of_another_era(asked.life, era):
+            offset = 0
         if asked.life != life or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another drive.
             offset = min(offset, published, offset if asked.confirmed < 0 else asked.confirmed)
@@ -227,14 +231,27 @@ class Listening:
             # Retention may have removed them all.
             offset = offset if parts else published
         # The parts from ``published`` to ``tail.first`` are on their way to the journal. Their commit wakes the reader.
-        if tail is not None and offset + len(parts) >= tail.first and _life(cuts, tail) == life:
+        if tail is not None and offset + len(parts) >= tail.first and _life(cuts, tail, era) == life:
             parts += _page(tail.parts, offset + len(parts) - tail.first)
         ended = has_ended and offset + len(parts) >= published
         return PartsTold(asked.number, offset, tuple(parts), life, ended, channel, published)
 
 
-def _life(cuts: Sequence[Cut], tail: Tail | None) -> str:
-    return f"{cuts[-1].at if cuts else 0}_{'' if tail is None else tail.life}"
+def _life(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
+    life = f"{cuts[-1].at if cuts else 0}_{'' if tail is None else tail.life}"
+    return f"{life}_{era}" if era else life
+
+
+def _era(journal: Journal, removals: int) -> str:
+    """Changes when the journal may have lost commits, or the id has a new run. Empty until then."""
+    # The first copy of a journal raises its generation, but loses nothing.
+    losses = journal.generation - 1 - bool(getattr(journal, "identity", 0))
+    return f"{losses}.{removals}" if losses or removals else ""
+
+
+def _is_of_another_era(life: str, era: str) -> bool:
+    _, found, rest = life.partition("_")
+    return bool(found) and rest.partition("_")[2] != era
 
 
 def _cuts_since(life: str, cuts: Sequence[Cut]) -> list[Cut]:

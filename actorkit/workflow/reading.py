@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, Final
 
+from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.declaration import entity_type_of
@@ -50,6 +51,12 @@ class HistoryReader:
         while after < situation.version:
             limit = min(_PAGE_EVENTS, situation.version - after)
             page = await self._journal.read_events(self._stream, after=after, limit=limit)
+            if not page.sequences or page.sequences[0] != after + 1:
+                # The run has begun anew or has ended since the situation was read.
+                raise JournalUnavailable(
+                    f"Event {after + 1} of run {self._stream} is gone. If retention has just removed it, try again. "
+                    "Otherwise run `actorkit journal verify`."
+                )
             after = page.sequences[-1]
             for kind, payload in zip(page.kinds, page.payloads, strict=True):
                 # A command that only sends or reminds leaves a record without an event.

@@ -125,6 +125,10 @@ class Began(Event):
     """The run that has started it, if the workflow has ``keep``."""
     sent_digest: bytes = added(default=b"")
     """Set if the caller has a higher version: the digest of ``arguments``, which may have newer parameters."""
+    removals: int | None = added(default=None)
+    """The number of runs of this id that retention had removed before, if that is known."""
+    key_scope: str = added(default="")
+    """If set, ``step_key()`` uses it in place of ``at`` and the salt. See ``identity``."""
 
 
 class Told(Event):
@@ -276,6 +280,9 @@ class RunState(State):
     observers: dict[str, int] = field(default_factory=dict[str, int])
     """The schedules and limits to notify of the end, each with the seed that it has asked about, or 0."""
     seed: int = 0
+    began_seed: int = 0
+    """The seed with which the history began. A rewind changes ``seed`` only."""
+    removals: int | None = None
     parents: list[str] = field(default_factory=list[str])
     """The run that has started this one, and the watchers at its end. Retention keeps the result while they run."""
     not_undone: int = 0
@@ -297,7 +304,7 @@ class RunState(State):
         self._run()
         self.began_at, self.rules, self.told, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.said = False, (), 0
-        self.began_us = event.now_us
+        self.began_us, self.began_seed, self.removals = event.now_us, event.seed, event.removals
         if event.parent:
             self.parents = [event.parent]
         self.channels = {channel: (published, 0) for channel, (published, _) in self.channels.items()}

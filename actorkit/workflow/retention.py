@@ -19,6 +19,7 @@ from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Feature
 from actorkit.journal.removal import PendingOrigin, Removal, RemovalStore, removal_store
+from actorkit.journal.removed_ids import count_removals
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
@@ -68,6 +69,11 @@ class Retention:
         for sweeper in list(self._sweepers.values()):
             await sweeper.sweep()
 
+    @property
+    def failing(self) -> int:
+        """The number of types whose last sweep failed, or has postponed an entity because of an error."""
+        return sum(sweeper.has_failed or bool(sweeper.faulty) for sweeper in list(self._sweepers.values()))
+
     async def close(self) -> None:
         self._is_closed = True
         for task in self._tasks:
@@ -90,13 +96,18 @@ class _Sweeper:
         self._lock = asyncio.Lock()
         self._postponed: dict[str, int] = {}
         """Streams that are still needed, or could not be read, each with the time of the next look at it."""
+        self.faulty: set[str] = set()
+        """The streams that are postponed because of an error."""
+        self.has_failed = False
 
     async def run(self) -> None:
         interval_s = min(max(self._keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
         await asyncio.sleep(min(interval_s, _FIRST_SWEEP_MAX_S))
         while True:
+            has_failed = True
             try:
                 await self.sweep()
+                has_failed = False
             except JournalFailed as error:
                 self._services.fatal(error)
                 return
@@ -104,7 +115,8 @@ class _Sweeper:
                 _log.warning("retention.interrupted", type=self._type, why=str(error))
             except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention
                 _log.exception("retention.failed", type=self._type)
-            await asyncio.sleep(interval_s)
+            self.has_failed = has_failed
+            await asyncio.sleep(min(interval_s, _FIRST_SWEEP_MAX_S) if has_failed else interval_s)
 
     async def sweep(self) -> None:
         async with self._lock:
@@ -118,6 +130,8 @@ class _Sweeper:
             for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
                 await self._sweep_runs(trimmer, phase, until_us)
             await self._sweep_origins(trimmer, until_us)
+            self.faulty.intersection_update(self._postponed)
+            self.has_failed = False
 
     async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
         read, after = partial(self._services.store.read_runs, self._type, phase, until_us=until_us), None
@@ -127,7 +141,7 @@ class _Sweeper:
             for streams in self._batches(ended):
                 if not (await self._turn_on("retention") and await self._turn_on("deletion")):
                     return
-                await self._remove(trimmer, await self._each(streams, partial(self._expire, trimmer, ended)))
+                await self._remove(trimmer, await self._expire(trimmer, streams, ended))
 
     async def _sweep_origins(self, trimmer: Trimmer, until_us: int) -> None:
         read, after = partial(self._removing.read_origins, self._type, until_us=until_us), PendingOrigin(-1, "", 0)
@@ -147,16 +161,26 @@ class _Sweeper:
         features = self._services.features
         return features.is_on(feature) or (features.may_try(feature) and not await features.turn_on(feature))
 
-    async def _expire(self, trimmer: Trimmer, ended_us: Mapping[str, int], stream: str) -> int | None:
-        """Has a finished run delete itself. Returns the sequence of the deletion; ``None``: the run is still needed."""
-        if await trimmer.has_live_keys(stream):
-            return None
-        expire = partial(Call[Expiry], self._region, PersistenceId.parse(stream), HANDLERS["expire"])
-        expiry = await expire((ended_us[stream], ()))
-        if expiry.parents and not await trimmer.is_awaited(expiry.parents, ended_us[stream]):
-            expiry = await expire((ended_us[stream], expiry.parents))
-        self._services.counters.runs_expired += bool(expiry.deleted_at)
-        return expiry.deleted_at or None
+    async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
+        """Has the finished runs that are not needed delete themselves. Returns the sequence of each deletion."""
+
+        async def check(stream: str) -> Expiry | None:
+            if await trimmer.has_live_keys(stream):
+                return None
+            pid = PersistenceId.parse(stream)
+            expiry = await Call[Expiry | None](self._region, pid, HANDLERS["expirable"], (ended_us[stream],))
+            return None if expiry is None or await trimmer.is_awaited(expiry.parents, ended_us[stream]) else expiry
+
+        async def expire(stream: str) -> int | None:
+            arguments = ended_us[stream], needless[stream].parents, counts[stream]
+            expiry = await Call[Expiry](self._region, PersistenceId.parse(stream), HANDLERS["expire"], arguments)
+            self._services.counters.runs_expired += bool(expiry.deleted_at)
+            return expiry.deleted_at or None
+
+        needless = await self._each(streams, check)
+        # The count comes first, so that the next run of an id can never get the step keys of this one.
+        counts = await count_removals(self._services.store, {name: each.removals for name, each in needless.items()})
+        return await self._each(list(needless), expire)
 
     async def _remove(self, trimmer: Trimmer, origins: Mapping[str, int]) -> None:
         """Removes the records before these origins, as far as they are not needed."""
@@ -186,6 +210,7 @@ class _Sweeper:
         results = await asyncio.gather(*map(work, streams), return_exceptions=True)
         found: dict[str, T] = {}
         for stream, result in zip(streams, results, strict=True):
+            self.faulty.discard(stream)
             if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
                 _log.warning("retention.postponed", entity=stream, why=str(result))
             elif isinstance(result, BaseException):
@@ -196,4 +221,6 @@ class _Sweeper:
             if len(self._postponed) < _POSTPONED_MAX:
                 delay_us = min(self._keep // _MICROSECOND, int(_INTERVAL_MAX_S * 1e6))
                 self._postponed[stream] = self._services.clock.wall_us() + delay_us
+                if result is not None:
+                    self.faulty.add(stream)
         return found

@@ -94,7 +94,7 @@ class Run:
         return self._random
 
     def new_id(self) -> str:
-        """Returns a new unique id of 32 lowercase hexadecimal digits. It is the same on replay."""
+        """Returns a new unique id of 32 lowercase hexadecimal digits. It is the same on replay and after a restore."""
         return f"{self.random.getrandbits(128):032x}"
 
     @overload

@@ -39,8 +39,8 @@ class Saver:
         self._driver = driver
         self._channels = channels
         self.began_at = 0
-        self.key_salt = ""
-        """Part of the keys of the steps. See ``Began.salted``."""
+        self.key_scopes = "", ""
+        """Part of the keys of entity commands, and of step functions. See ``identity.scopes_of``."""
         self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that are stored."""
@@ -69,7 +69,7 @@ class Saver:
         self._commit_is_sent = self.commit_is_stored = situation.committed
         self._channels.stored = {"": (situation.published, situation.said), **situation.channels}
         if parked is not None:
-            self.key_salt, self.trace, self.compensated = parked.key_salt, parked.trace, parked.compensated
+            self.key_scopes, self.trace, self.compensated = parked.key_scopes, parked.trace, parked.compensated
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 
     def has_stored(self, situation: Situation) -> bool:

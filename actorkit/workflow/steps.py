@@ -180,7 +180,8 @@ def step(
 def step_key() -> str:
     """Returns an idempotency key for the current step. It is the same in every attempt, on every node.
 
-    Pass it to the service that the step calls, so that retries take effect only once.
+    Pass it to the service that the step calls, so that retries take effect only once. The key follows from the run's id
+    and the step's place in the run, so a run that a restore has lost gets the same keys when it is started again.
 
     Raises:
         RuntimeError: Called outside of a workflow's step.

@@ -30,8 +30,9 @@ _KEYS_MAX: Final = 1_000
 _RUNS_CACHED_MAX: Final = 10_000
 
 
-class _OpenRun(NamedTuple):
+class _Run(NamedTuple):
     began_us: int
+    is_over: bool
     is_waiting: bool
 
 
@@ -43,7 +44,7 @@ class Trimmer:
         self._removing = removing
         self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
-        self._runs: dict[str, _OpenRun | None] = {}
+        self._runs: dict[str, _Run | None] = {}
 
     async def has_live_keys(self, stream: str) -> bool:
         """True if a caller or an open run may still repeat one of its commands to this run."""
@@ -59,8 +60,10 @@ class Trimmer:
                 return True
         return False
 
-    async def next_removal(self, shard: int, epoch: int, stream: str, origin: int) -> Removal | None:
-        """The next records to remove before an origin, or the whole stream if it ends with that deletion.
+    async def next_removal(
+        self, shard: int, epoch: int, stream: str, origin: int, *, keeps_deletion: bool = False
+    ) -> Removal | None:
+        """The next records to remove before an origin, or the whole stream if it ends with a deletion that may go.
 
         The work is done after a removal that ``completes`` or is ``whole``. ``None``: the next record is still needed.
         """
@@ -73,6 +76,7 @@ class Trimmer:
         if found[0].type not in ORIGIN_NAMES:
             raise JournalCorrupt(f"Event {origin} of {stream} is listed as a deletion or checkpoint, but is neither.")
         is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
+        is_end = is_end and not keeps_deletion
         events = [event for event in events if event.sequence <= origin]
         needless = await self._count_needless(events)
         cut = _cut(events, needless)
@@ -92,6 +96,31 @@ class Trimmer:
         gaps = gaps_of(events[:cut] + free)
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
 
+    async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
+        """The next expired outcomes of a stream that is deleted or has no events. The latter goes with its last ones.
+
+        They go oldest first, because an activation learns from the newest that there may be keys in the archive.
+        """
+        outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
+        free: list[Recorded] = []
+        for record in outcomes[:_RECORDS_AT_ONCE]:
+            if not await self._has_expired(record):
+                break
+            free.append(record)
+        if not free:
+            return None
+        whole = len(free) == len(outcomes) and not is_deleted
+        return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
+
+    async def _has_expired(self, record: Recorded) -> bool:
+        """A rewind may repeat a step of a finished run, so a step's outcome stays as long as that run's history."""
+        if record.time_us >= self._keys_since_us:
+            return False
+        cause = decode_metadata(record.metadata).causation
+        if len(record.key or "") != _STEP_KEY_CHARS or "/" not in cause:
+            return True
+        return await self._run(cause, record.time_us) is None
+
     async def _count_needless(self, events: Sequence[Recorded]) -> int:
         for count, event in enumerate(events):
             if await self._is_needed(event):
@@ -109,13 +138,17 @@ class Trimmer:
         run = await self._open_run(metadata.causation, record.time_us)
         return run is not None and (by_waiting_runs or not run.is_waiting)
 
-    async def _open_run(self, stream: str, time_us: int) -> _OpenRun | None:
-        """The run, if it is open and has not begun anew since that time."""
+    async def _open_run(self, stream: str, time_us: int) -> _Run | None:
+        run = await self._run(stream, time_us)
+        return None if run is None or run.is_over else run
+
+    async def _run(self, stream: str, time_us: int) -> _Run | None:
+        """The run, if it exists and has not begun anew since that time."""
         if stream in self._runs:
             run = self._runs[stream]
         else:
             state = await stored_state(self._store, RunHistory, stream)
-            run = _OpenRun(state.began_us, state.phase == Phase.WAITING) if state.phase and not state.is_over else None
+            run = _Run(state.began_us, state.is_over, state.phase == Phase.WAITING) if state.phase else None
             if len(self._runs) >= _RUNS_CACHED_MAX:
                 self._runs.clear()
             self._runs[stream] = run

@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
 from actorkit.persistence.declaration import EntityType
 from actorkit.workflow.history import RunHistory
 
@@ -51,6 +52,13 @@ class Versions:
             hint = f"New runs get version {version} until every node that owns shards has the newer code."
             write("workflow.version_lowered", workflow=workflow, asked=asked, nodes=sorted(set(versions)), hint=hint)
         return version
+
+    def has_old_owners(self) -> bool:
+        """True if a node of 0.2.0 or earlier takes shards. Those share no versions."""
+        cluster = self._cluster
+        others = (member for member in cluster.members if member.node != cluster.myself.node)
+        owners = sum(member.owns and member.status is not Status.LEAVING for member in others)
+        return owners > len(cluster.facts_of_owners(_FACT))
 
     def _share(self) -> None:
         self._cluster.share(_FACT, msgspec.json.encode(self._own).decode())

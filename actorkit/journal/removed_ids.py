@@ -1,0 +1,148 @@
+"""How often retention has removed a run of each id.
+
+The keys of a run's steps follow from its id and this count. A run that a restore has lost therefore gets its keys
+again, and a run that reuses the id of a removed one gets new keys. The counts are never dropped: a count that changed
+between a backup and the repetition of a lost run would change that run's keys.
+
+An id takes ten bytes, a fingerprint and its count. The entries are kept sorted in pages, because a row for each id
+would take several times as much. A page covers the fingerprints from its ``first`` up to that of the next page.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from typing import Final, NamedTuple, Protocol, cast
+
+from actorkit.errors import JournalUnavailable
+
+__all__ = ["IdPage", "IdPageStore", "MemoryIdPages", "count_removals", "id_page_store", "removal_counts"]
+
+_FINGERPRINT_BYTES, _ENTRY_BYTES = 6, 10
+_PAGE_ENTRIES_MAX: Final = 400
+_WRITES_MAX: Final = 20
+
+
+class IdPage(NamedTuple):
+    """The counts of a range of fingerprints. Every journal has a page whose ``first`` is 0."""
+
+    first: int
+    version: int
+    base: int
+    """The count of an id without an entry. It is 1 if the journal has removed runs before it counted them."""
+    entries: bytes
+
+
+class IdPageStore(Protocol):
+    """A store that keeps the pages. On other stores, runs with ``keep`` get random step keys."""
+
+    @property
+    def counts_removals(self) -> bool:
+        """True. A store that wraps another one answers for that one."""
+        ...
+
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        """The pages that cover these fingerprints, each once, ascending. Empty if the journal lacks the table."""
+        ...
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        """Stores each group atomically: the next version of a page, followed by the pages that are split off from it.
+
+        A group is ignored unless its first page is stored with the preceding version.
+        """
+        ...
+
+
+def id_page_store(store: object) -> IdPageStore | None:
+    """The store, if it keeps the pages. A store that was written for an earlier release does not."""
+    return cast("IdPageStore", store) if getattr(store, "counts_removals", False) else None
+
+
+async def removal_counts(store: object, streams: Sequence[str]) -> list[int] | None:
+    """The count of each stream, or ``None`` if the journal keeps no counts. Raises ``JournalError``."""
+    paged, fingerprints = id_page_store(store), [_fingerprint(stream) for stream in streams]
+    pages = [] if paged is None else await paged.read_id_pages(fingerprints)
+    return [_count(_page_of(pages, each), each) for each in fingerprints] if pages else None
+
+
+async def count_removals(store: object, earlier: Mapping[str, int | None]) -> dict[str, int | None]:
+    """Counts the removal of these runs before it happens, and returns the new counts. Raises ``JournalError``.
+
+    ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. It is ``None`` for a
+    run that began without one.
+    """
+    paged, fingerprints = id_page_store(store), {stream: _fingerprint(stream) for stream in earlier}
+    wanted: dict[int, int] = {}
+    for _ in range(_WRITES_MAX):
+        pages = await paged.read_id_pages([*fingerprints.values()]) if paged is not None and earlier else []
+        if paged is None or not pages:
+            return dict.fromkeys(earlier)
+        counts = {each: _count(_page_of(pages, each), each) for each in fingerprints.values()}
+        wanted = wanted or {
+            each: 1 + (counts[each] if (count := earlier[stream]) is None else count)
+            for stream, each in fingerprints.items()
+        }
+        changes: dict[IdPage, dict[int, int]] = {}
+        for each, count in wanted.items():
+            if counts[each] < count:
+                changes.setdefault(_page_of(pages, each), {})[each] = count
+        if not changes:
+            return {stream: counts[each] for stream, each in fingerprints.items()}
+        await paged.write_id_pages([_changed(*change) for change in changes.items()])
+    raise JournalUnavailable("the removal of runs cannot be counted now, because other nodes keep changing the counts")
+
+
+def _fingerprint(stream: str) -> int:
+    return int.from_bytes(blake2b(stream.encode(), digest_size=_FINGERPRINT_BYTES).digest())
+
+
+def _page_of(pages: Sequence[IdPage], fingerprint: int) -> IdPage:
+    return pages[bisect_right(pages, fingerprint, key=lambda page: page.first) - 1]
+
+
+def _find(entries: bytes, fingerprint: int) -> tuple[int, int]:
+    """The start and the end of a fingerprint's entry. They are equal if it has none."""
+    wanted, starts = fingerprint.to_bytes(_FINGERPRINT_BYTES), range(0, len(entries), _ENTRY_BYTES)
+    start = _ENTRY_BYTES * bisect_left(starts, wanted, key=lambda at: entries[at : at + _FINGERPRINT_BYTES])
+    return start, start + _ENTRY_BYTES * entries.startswith(wanted, start)
+
+
+def _count(page: IdPage, fingerprint: int) -> int:
+    start, end = _find(page.entries, fingerprint)
+    return int.from_bytes(page.entries[start + _FINGERPRINT_BYTES : end]) or page.base
+
+
+def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
+    """The next version of a page, and the pages that it has no room for."""
+    entries = page.entries
+    for fingerprint, count in counts.items():
+        start, end = _find(entries, fingerprint)
+        entry = fingerprint.to_bytes(_FINGERPRINT_BYTES) + count.to_bytes(_ENTRY_BYTES - _FINGERPRINT_BYTES)
+        entries = entries[:start] + entry + entries[end:]
+    total = len(entries) // _ENTRY_BYTES
+    parts = -(-total // _PAGE_ENTRIES_MAX)
+    size = -(-total // parts) * _ENTRY_BYTES
+    pieces = [entries[start : start + size] for start in range(0, len(entries), size)]
+    return [
+        IdPage(int.from_bytes(piece[:_FINGERPRINT_BYTES]) if n else page.first, page.version + 1, page.base, piece)
+        for n, piece in enumerate(pieces)
+    ]
+
+
+class MemoryIdPages:
+    """The pages of a journal in memory."""
+
+    def __init__(self) -> None:
+        self._pages = [IdPage(0, 0, 0, b"")]
+
+    def read(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        return sorted({_page_of(self._pages, each) for each in fingerprints})
+
+    def write(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        for page, *split_off in groups:
+            at = bisect_left(self._pages, page.first, key=lambda each: each.first)
+            if self._pages[at].version == page.version - 1:
+                self._pages[at] = page
+                for each in split_off:
+                    insort(self._pages, each)

@@ -1,0 +1,51 @@
+"""What identifies a run's history to the outside: the keys of its steps, and the seed of its ids. Pure.
+
+Neither may rest on anything that a restore loses, such as a random number, a time, or the number of events that an
+earlier history took. They follow from the run's id, from how often retention has removed that id, and from the chain of
+``again`` and ``replace`` that led to the history.
+
+Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is ``salted``. For the first history of a
+run, that gives the same keys as here. Other histories get a ``key_scope``, but only once no such node owns shards.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+from actorkit.workflow.records import Began
+
+__all__ = ["first_seed", "key_scope", "next_seed", "scopes_of"]
+
+
+def first_seed(journal: str, stream: str, removals: int) -> int:
+    """The seed of a run's first history. The journal's identity keeps others from computing the run's ids."""
+    return _seed(f"{journal}\n{stream}\n{removals}".encode())
+
+
+def next_seed(seed: int, digest: bytes) -> int:
+    """The seed of the history after the one with ``seed``. ``digest`` is that of a replacement's arguments.
+
+    It is empty for ``run.again``, whose arguments often hold times.
+    """
+    return _seed(b"%d\n%b" % (seed, digest))
+
+
+def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
+    """The ``key_scope`` of a history that begins at this sequence."""
+    if at == 1:
+        return ""
+    return "1" if is_first_of_id else f"1+{seed}"
+
+
+def scopes_of(began: Began, rules: int) -> tuple[str, str]:
+    """What sets the keys of this history apart: those of its entity commands, and those of its step functions.
+
+    A restore takes entities back together with the run, so commands always have the keys that every release computes.
+    So do step functions once an earlier release has continued the history, which shows in lower ``rules``.
+    """
+    common = f"{began.at}+{began.seed}" if began.salted else f"{began.at}"
+    return common, began.key_scope if began.key_scope and rules >= began.rules else common
+
+
+def _seed(data: bytes) -> int:
+    return int.from_bytes(blake2b(data, digest_size=8).digest()) >> 1
