@@ -408,6 +408,7 @@ class ActorSystem:
             settings=self.settings.workflows,
             overrides=self._overrides,
         )
+        versions = Versions(self.clustering.cluster, self._types_at_start())
         services = EntityServices(
             loop=asyncio.get_running_loop(),
             clock=self._clock,
@@ -424,7 +425,8 @@ class ActorSystem:
             fatal=self._fail,
             counters=self.counters,
             live_run=self.runner.live_run,
-            run_version=Versions(self.clustering.cluster, self._types_at_start()).of_new_run,
+            run_version=versions.of_new_run,
+            has_old_owners=versions.has_old_owners,
             members=lambda: self.clustering.cluster.members,
             forms=forms,
             features=features,
