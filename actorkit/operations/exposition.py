@@ -1,4 +1,4 @@
-"""The text of ``/metrics``: a node's collectors and Prometheus' default registry, with each of the node's metrics once."""
+"""The text of ``/metrics``: a node's collectors and Prometheus' default registry, with each node metric once."""
 
 from __future__ import annotations
 

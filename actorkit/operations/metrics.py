@@ -1,7 +1,8 @@
-"""The metrics of a node. All of it is kept anyway, and read when somebody asks."""
+"""The metrics of a node. Except for those of ``attention``, they are kept anyway and read at each scrape."""
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -15,13 +16,16 @@ from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
+from actorkit.journal.protocols import Store
 from actorkit.journal.standby import StandbyState, StandbyWatch
 from actorkit.journal.writer import GroupCommit
+from actorkit.operations.attention import Attention
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
+from actorkit.workflow.retention import Retention
 from actorkit.workflow.runner import Runner
 
 __all__ = ["Measured", "NodeMetrics"]
@@ -83,6 +87,9 @@ _READ_MODEL: Final = {
 class Measured(Protocol):
     """The parts of an ``ActorSystem`` that are measured."""
 
+    loop: asyncio.AbstractEventLoop
+    started_s: float
+    store: Store
     region: Region
     writer: GroupCommit
     courier: Relay
@@ -90,18 +97,23 @@ class Measured(Protocol):
     clustering: Clustering
     read_model: ReadModel
     runner: Runner
+    retention: Retention
     standby: StandbyWatch
+
+    @property
+    def ready(self) -> str | None: ...
 
 
 class NodeMetrics(Collector):
     """A Prometheus collector for one node: `REGISTRY.register(NodeMetrics(system))`.
 
     Args:
-        node: A started `ActorSystem`.
+        node: An `ActorSystem`. It has no metrics before it has started, or if its journal is read-only.
     """
 
     def __init__(self, node: Measured) -> None:
         self._node = node
+        self._attention: Attention | None = None
 
     def describe(self) -> list[Metric]:
         """Describes nothing, so that a registry does not collect all metrics just to learn their names."""
@@ -110,6 +122,14 @@ class NodeMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yields the node's current metrics."""
         node = self._node
+        if not hasattr(node, "retention"):  # the last part to start
+            return
+        if self._attention is None or self._attention.region is not node.region:
+            self._attention = Attention(node.loop, node.region, node.store, node.runner.services.clock)
+        if not node.clustering.cluster.myself.client:
+            self._attention.refresh()
+        yield from _of_the_node(node)
+        yield from _of_attention(self._attention)
         yield from _of_entities(node)
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
@@ -146,6 +166,25 @@ def _counters(prefix: str, source: object, names: Mapping[str, tuple[str, str]])
         yield _counter(f"{prefix}_{name}", help, getattr(source, attribute))
 
 
+def _of_the_node(node: Measured) -> Iterator[Metric]:
+    archive = getattr(node.store, "archive", None)
+    retention = "Workflows and built-in entity types whose retention fails on this node."
+    yield _gauge("uptime_seconds", "Time since this node started, in seconds.", node.loop.time() - node.started_s)
+    yield _gauge("ready", "1 while the readiness check succeeds; otherwise 0.", node.ready is None)
+    yield _gauge("retention_failing", retention, node.retention.failing)
+    yield _counter("archive_read_failures", "Failed reads of the archive.", archive.loader.failures if archive else 0)
+
+
+def _of_attention(attention: Attention) -> Iterator[Metric]:
+    held, stuck, dead_letters = attention.waiting or (math.nan,) * 3
+    failing = "1 if this node's last attempt to count held runs and dead letters in the journal failed."
+    unknown = "NaN until the node has read the journal."
+    yield _gauge("journal_reads_failing", failing, attention.has_failed)
+    yield _gauge("runs_held", f"Held runs in the journal, up to 1,000. {unknown}", held)
+    yield _gauge("runs_newly_stuck", f"Runs that became stuck in the last hour, up to 1,000. {unknown}", stuck)
+    yield _gauge("messages_dead_letters", f"Dead-lettered messages in the journal, up to 100. {unknown}", dead_letters)
+
+
 def _of_entities(node: Measured) -> Iterator[Metric]:
     yield _gauge("entities", "Active entities on this node.", node.region.entities)
     yield from _counters("entity", node.counters, {name: (name, help) for name, help in _ENTITIES.items()})
@@ -153,15 +192,18 @@ def _of_entities(node: Measured) -> Iterator[Metric]:
 
 def _of_the_journal(writer: GroupCommit) -> Iterator[Metric]:
     yield _counter("journal_batches", "Commits to the journal.", writer.batches)
+    yield _counter("journal_failed_batches", "Commits that failed or timed out.", writer.failed_batches)
     yield _counter("journal_appends", "Commands whose events were committed.", writer.appends)
     yield _counter("journal_bytes", "Bytes committed to the journal.", writer.bytes)
     yield _gauge("journal_queue", "Appends that wait for the next commit.", writer.queued)
-    yield _gauge("journal_commit_seconds", "Duration of the last commit, in seconds.", writer.commit_last_s)
+    yield _gauge("journal_commit_seconds", "Duration of the last successful commit, in seconds.", writer.commit_last_s)
 
 
 def _of_standbys(state: StandbyState) -> Iterator[Metric]:
     yield _gauge("journal_standby_required", "1 if the journal requires a synchronous standby.", state.required)
-    yield _gauge("journal_standbys", "Connected synchronous standbys, if one is required.", state.connected)
+    is_unknown = state.required and not state.connected and not state.problem
+    help = "Connected synchronous standbys, if one is required; NaN while the journal does not answer."
+    yield _gauge("journal_standbys", help, math.nan if is_unknown else state.connected)
 
 
 def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
@@ -169,6 +211,7 @@ def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
         "messages_delivered", "Messages and reminders that were delivered, including rejected ones.", courier.delivered
     )
     yield _counter("messages_failed", "Failed deliveries, which will be retried.", courier.failed)
+    yield _gauge("messages_failing", "Channels and reminders whose last delivery attempt failed.", courier.failing)
     yield _gauge("messages_under_way", "Deliveries in progress.", courier.under_way)
     yield _gauge("runs_under_way", "Workflow runs in memory on this node.", runner.under_way)
 
@@ -220,7 +263,7 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
 def _of_shards(node: Measured) -> Iterator[Metric]:
     region, received = node.region, node.clustering.incoming.received
     phases = {
-        "wanted": sum(shard.belongs_here and not shard.epoch for shard in region.shards),
+        "wanted": sum(shard.wanted for shard in region.shards),
         "owned": sum(shard.served_tenure is not None for shard in region.shards),
         "draining": sum(shard.draining for shard in region.shards),
     }
@@ -241,6 +284,10 @@ def _of_the_read_model(read_model: ReadModel) -> Iterator[Metric]:
     lag_s = read_model.oldest_s
     help = "Upper bound on how far the read model is behind the journal, in seconds; NaN if unknown."
     yield _gauge("readmodel_lag_seconds", help, math.nan if lag_s == math.inf else lag_s)
+    complete = "1 if views have data for every shard and leave out no entity; otherwise 0."
+    skipped = "Entities that this node leaves out of views because it cannot read them."
+    yield _gauge("readmodel_complete", complete, read_model.not_ready is None and not read_model.skipped)
+    yield _gauge("readmodel_skipped_entities", skipped, read_model.skipped)
     for name, (attribute, what) in _DOCUMENTS.items():
         yield _gauge(f"readmodel_{name}", what, getattr(read_model.replicator.catalog, attribute))
     yield from _counters("readmodel", read_model.counters, _READ_MODEL)

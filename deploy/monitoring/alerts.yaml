@@ -1,5 +1,43 @@
 # Prometheus alert rules for actorkit. Add this file to rule_files, and adjust the thresholds to your service.
+#
+# increase() misses what a counter has counted before its first scrape. So a rule that must notice a single failure also
+# looks at the counter's value while the node is new.
 groups:
+  - name: actorkit-nodes
+    rules:
+      - alert: ActorkitNodeDown
+        # Scrapes that fail now and then count too, because each one resets the "for" of the node's other alerts.
+        expr: >-
+          (up == 0 or changes(up[10m]) > 5)
+          and on (job, instance) (up{job="actorkit"} or last_over_time(actorkit_cluster_valid[1d]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          description: The node is down, hangs or rejects the token. Prometheus' page of targets has the error.
+      - alert: ActorkitNoMetrics
+        expr: >-
+          (max by (job) (last_over_time(actorkit_cluster_valid[1h])) unless max by (job) (actorkit_cluster_valid))
+          or on () absent(actorkit_cluster_valid)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No node reports metrics, so the other alerts cannot fire.
+          description: Check that nodes are running, and that Prometheus finds them and has their token.
+      - alert: ActorkitNodeRestarting
+        expr: resets(actorkit_uptime_seconds[15m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes."
+          description: Read the end of its previous log, and check its memory limit.
+      - alert: ActorkitNodeNotReady
+        expr: actorkit_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          description: Its route /health/ready gives the reason.
+
   - name: actorkit-cluster
     rules:
       - alert: ActorkitJournalUnreachable
@@ -9,6 +47,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot renew its membership, so it serves no entities."
           description: Check the node's connection to the journal's database.
+      - alert: ActorkitCommitsFailing
+        expr: increase(actorkit_journal_failed_batches_total[4m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Commits on {{ $labels.instance }} keep failing."
+          description: Check the database's log, its free space and its locks.
+      - alert: ActorkitJournalReadsFailing
+        expr: actorkit_journal_reads_failing == 1 and actorkit_cluster_valid == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is a member, but cannot read the journal."
+          description: The log event operations.journal_not_read has the cause.
+      - alert: ActorkitArchiveUnreadable
+        expr: >-
+          increase(actorkit_archive_read_failures_total[10m]) > 0
+          or (actorkit_archive_read_failures_total > 0 and actorkit_uptime_seconds < 600)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has failed to read the archive."
+          description: Check the node's access to the archive's directory or bucket. Its log has the cause.
       - alert: ActorkitStandbyMissing
         expr: actorkit_journal_standby_required == 1 and actorkit_journal_standbys == 0
         for: 1m
@@ -22,7 +82,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is waiting for {{ $value }} shards."
-          description: A stalled node may own them. Run `actorkit shards`.
+          description: A stalled node may own them, or the journal refuses them. Run `actorkit shards`.
       - alert: ActorkitMemberUnreachable
         expr: actorkit_cluster_unreachable_members > 0
         for: 2m
@@ -37,6 +97,13 @@ groups:
         annotations:
           summary: "Views on {{ $labels.instance }} are {{ $value | humanizeDuration }} behind."
           description: Check the node's load and its connections to the other nodes.
+      - alert: ActorkitViewsIncomplete
+        expr: actorkit_readmodel_complete == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Views on {{ $labels.instance }} lack entities."
+          description: The log events readmodel.stream_skipped and readmodel.not_read have the cause.
 
   - name: actorkit-commands
     rules:
@@ -59,13 +126,17 @@ groups:
           summary: "The 99th percentile of commands is {{ $value | humanizeDuration }}."
           description: If commits are fast, look for an overloaded node or slow recoveries.
       - alert: ActorkitHandlerFailures
-        expr: increase(actorkit_entity_handler_failures_total[10m]) > 0
+        expr: >-
+          increase(actorkit_entity_handler_failures_total[10m]) > 0
+          or (actorkit_entity_handler_failures_total > 0 and actorkit_uptime_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: "Handlers on {{ $labels.instance }} raise exceptions."
           description: The log event entity.handler_failed has the traceback.
       - alert: ActorkitRecoveryFailures
-        expr: increase(actorkit_entity_recovery_failures_total[10m]) > 0
+        expr: >-
+          increase(actorkit_entity_recovery_failures_total[10m]) > 0
+          or (actorkit_entity_recovery_failures_total > 0 and actorkit_uptime_seconds < 600)
         labels: {severity: critical}
         annotations:
           summary: "Entities on {{ $labels.instance }} cannot be activated."
@@ -74,13 +145,16 @@ groups:
   - name: actorkit-backlog
     rules:
       - alert: ActorkitMessagesDeadLettered
-        expr: increase(actorkit_entity_messages_refused_total[10m]) > 0
+        expr: >-
+          max by (job) (actorkit_messages_dead_letters > 0)
+          or sum by (job) (increase(actorkit_entity_messages_refused_total[10m]) > 0)
         labels: {severity: warning}
         annotations:
           summary: An entity has rejected a message or a reminder.
-          description: Run `actorkit messages list`.
+          description: Run `actorkit messages list`, then retry or drop each message.
       - alert: ActorkitDeliveriesFailing
-        expr: rate(actorkit_messages_failed_total[5m]) > 0
+        # Retries back off to an hour, so the rate alone goes silent.
+        expr: actorkit_messages_failing > 0 or rate(actorkit_messages_failed_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -93,6 +167,29 @@ groups:
         annotations:
           summary: "Messages and reminders are handled {{ $value | humanizeDuration }} late."
           description: More of them come due than the cluster handles. Add nodes.
+      - alert: ActorkitRunsHeld
+        expr: max by (job) (actorkit_runs_held) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} workflow runs are held."
+          description: Run `actorkit runs --held`, and deploy a fix.
+      - alert: ActorkitRunsStuck
+        expr: max by (job) (actorkit_runs_newly_stuck) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} workflow runs have ended in the last hour without all their compensations."
+          description: Run `actorkit runs --phase stuck`, and repair their effects.
+      - alert: ActorkitRetentionFailing
+        expr: actorkit_retention_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention fails on {{ $labels.instance }}, so the journal keeps growing."
+          description: The log events retention.interrupted, retention.failed and retention.postponed have the cause.
+
+  - name: actorkit-projections
+    rules:
       - alert: ActorkitProjectionStopped
         expr: max by (job, projection, reason) (actorkit_projection_stopped) == 1
         for: 1m
@@ -113,4 +210,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Projection {{ $labels.projection }} is {{ $value | humanizeDuration }} behind."
-          description: This is expected during a rebuild. Otherwise, check the projection's database.
+          description: This is expected during a rebuild or a pause. Otherwise, `actorkit projection list` has the cause.
+      - alert: ActorkitTableDiffers
+        expr: actorkit_verified_differences > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Table {{ $labels.table }} differs from the journal in {{ $value }} rows."
+          description: The output of `actorkit projection verify` lists the rows.
+      - alert: ActorkitVerificationFailing
+        expr: actorkit_verified_failed == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Table {{ $labels.table }} cannot be compared with the journal."
+          description: The output of `actorkit projection verify` has the cause.

@@ -14,6 +14,7 @@ from actorkit._util.histogram import Histogram
 from actorkit.cli.main import main
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
+from actorkit.projection.verifying import verify_table
 from tests.test_context import until
 from tests.test_otel import OtelTill, OtelTotals, otel_settle
 
@@ -53,6 +54,7 @@ async def samples(tmp_path):
         await until(has_started)
         await system.get(otel_settle, "o").result()
         await tables.caught_up(OtelTotals)
+        await verify_table(system.store, tables.engine, OtelTotals, lambda *_: None)
         metrics = [*NodeMetrics(system).collect(), *REGISTRY.collect()]
     return [sample for metric in metrics for sample in metric.samples]
 
@@ -78,9 +80,11 @@ def test_the_commands_that_alerts_recommend_exist():
     assert recommended
     for names in recommended:
         command = main
-        for name in names.split():
+        path, *options = names.split(" --")
+        for name in path.split():
             command = command.get_command(click.Context(command), name)
         assert command is not None, names
+        assert {f"--{each.split()[0]}" for each in options} <= {flag for each in command.params for flag in each.opts}
 
 
 async def test_the_histograms_count_commands_commits_deliveries_and_steps(samples):

@@ -1,0 +1,97 @@
+"""Counts what waits in the journal for an operator: held and stuck runs, and dead-lettered messages.
+
+These outlive the process that caused them, so no counter can show them. A scrape reports the previous look and starts
+the next one. A node that nobody scrapes reads nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from contextvars import Context
+from typing import Final, NamedTuple
+
+import structlog
+
+from actorkit._util.clock import Clock
+from actorkit._util.loops import running_loop
+from actorkit.journal.browsing import RunSearch, browser_of
+from actorkit.journal.protocols import Store
+from actorkit.sharding.region import Region
+from actorkit.workflow.records import Phase
+
+__all__ = ["Attention", "Waiting"]
+
+_log = structlog.get_logger("actorkit.operations")
+
+_RUNS_MAX: Final = 1_000
+_NEWLY_STUCK_US: Final = 3600 * 1_000_000
+"""A stuck run stays stuck after an operator has repaired its effects, so only recent ones are counted."""
+_MESSAGES_MAX: Final = 100
+_MESSAGES_AT_ONCE: Final = 10
+"""A message may be large."""
+_PAUSE_MIN_S: Final = 10.0
+_PAUSE_PER_SECOND_READ_S: Final = 100.0
+"""A store without a browser of its own reads all runs. Looks take about 1 % of the time at most."""
+_PAUSE_MAX_S: Final = 600.0
+_LOOK_MAX_S: Final = 30.0
+
+
+class Waiting(NamedTuple):
+    """The result of one look."""
+
+    held_runs: int
+    newly_stuck_runs: int
+    dead_letters: int
+
+
+class Attention:
+    """The latest look at the journal of one node."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, region: Region, store: Store, clock: Clock) -> None:
+        self.region = region
+        self._loop = loop
+        self._store = store
+        self._clock = clock
+        self.waiting: Waiting | None = None
+        """The result of the last look that succeeded."""
+        self.has_failed = False
+        """True if the last look failed."""
+        self._next_s = float("-inf")
+
+    def refresh(self) -> None:
+        """Starts a look if one is due. Any thread may call it."""
+        call_soon = self._loop.call_soon if running_loop() is self._loop else self._loop.call_soon_threadsafe
+        with suppress(RuntimeError):  # the loop is closed
+            call_soon(self._begin, context=Context())
+
+    def _begin(self) -> None:
+        region, now_s = self.region, self._loop.time()
+        if now_s >= self._next_s and not region.is_stopping:
+            self._next_s = now_s + _LOOK_MAX_S + _PAUSE_MIN_S
+            region.begin_task(self._look(), "actorkit.attention")
+
+    async def _look(self) -> None:
+        loop = self._loop
+        began_s, pause_s = loop.time(), _PAUSE_MIN_S
+        try:
+            async with asyncio.timeout(_LOOK_MAX_S):
+                self.waiting = await _count(self._store, self._clock.wall_us())
+        except Exception as error:  # noqa: BLE001 - logged and exported; no metric is worth the node's life
+            if not self.has_failed:
+                _log.warning("operations.journal_not_read", why=str(error) or f"no answer within {_LOOK_MAX_S:g} s")
+            self.has_failed = True
+        else:
+            self.has_failed = False
+            pause_s = min(max(pause_s, (loop.time() - began_s) * _PAUSE_PER_SECOND_READ_S), _PAUSE_MAX_S)
+        self._next_s = loop.time() + pause_s
+
+
+async def _count(store: Store, now_us: int) -> Waiting:
+    browser = browser_of(store)
+    held = await browser.newest_runs(RunSearch(phases=(Phase.HELD,)), limit=_RUNS_MAX)
+    stuck = await browser.newest_runs(RunSearch(phases=(Phase.STUCK,)), limit=_RUNS_MAX)
+    letters = after = 0
+    while letters < _MESSAGES_MAX and (page := await store.read_refused(after=after, limit=_MESSAGES_AT_ONCE)):
+        letters, after = letters + len(page), page[-1].id
+    return Waiting(len(held), sum(run.changed_us > now_us - _NEWLY_STUCK_US for run in stuck), letters)

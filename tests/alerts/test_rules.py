@@ -1,0 +1,48 @@
+"""The rules and the dashboard as a whole."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from tests.alerts import test_on_real_time, test_on_virtual_time
+from tests.alerts.prometheus import DEPLOY, RULES, promtool, rules
+
+PROJECT = DEPLOY.parent
+
+
+def test_every_alert_has_a_scenario():
+    tests = [*vars(test_on_real_time).items(), *vars(test_on_virtual_time).items()]
+    covered = {alert for name, test in tests if name.startswith("test_") for alert in getattr(test, "alerts", ())}
+    assert {rule["alert"] for rule in rules()} == {f"Actorkit{alert}" for alert in covered}
+
+
+def test_the_manual_lists_every_alert():
+    page = (PROJECT / "docs" / "how-to" / "dashboards-and-alerts.md").read_text()
+    listed = re.findall(r"^\| `(Actorkit\w+)` \| (\w+) \|", page, re.MULTILINE)
+    assert listed == [(rule["alert"], rule["labels"]["severity"]) for rule in rules()]
+
+
+def test_the_rules_and_their_templates_are_valid():
+    promtool("check", "rules", "--lint-fatal", RULES)
+
+
+def test_the_log_events_that_alerts_name_exist():
+    source = "".join(file.read_text() for file in (PROJECT / "actorkit").rglob("*.py"))
+    texts = [rule["annotations"]["description"] for rule in rules()]
+    named = [event for text in texts if "log event" in text for event in re.findall(r"\b[a-z]+\.[a-z_]+", text)]
+    assert len(named) > 5
+    assert [event for event in named if f'"{event}"' not in source] == []
+
+
+def test_the_dashboards_queries_parse(tmp_path):
+    dashboard = json.loads((DEPLOY / "monitoring" / "grafana-dashboard.json").read_text())
+    queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    assert len(queries) > 30
+    recorded = [
+        {"record": f"query_{number}", "expr": query.replace("$__rate_interval", "1m")}
+        for number, query in enumerate(queries)
+    ]
+    file = tmp_path / "queries.json"
+    file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": recorded}]}))
+    promtool("check", "rules", file)
