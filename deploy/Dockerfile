@@ -10,7 +10,7 @@ RUN pip install --no-cache-dir '.[postgres]' && useradd --uid 10001 node
 USER 10001
 WORKDIR /app
 ENV ACTORKIT_HTTP=0.0.0.0:8080
-EXPOSE 8080
+EXPOSE 8080 9180
 # The process gets signals itself: SIGTERM makes it leave the cluster.
 # For an application of your own, copy it to /app and use ENTRYPOINT ["actorkit", "node", "shop.domain"], without CMD.
 ENTRYPOINT ["actorkit", "demo"]

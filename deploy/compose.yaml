@@ -1,21 +1,24 @@
-# Three nodes and their journal in PostgreSQL, on one machine:
+# Three nodes, their journal in PostgreSQL, and Prometheus with the alert rules, on one machine:
 #
 #   docker compose -f deploy/compose.yaml up --build
 #
-# HTTP is published on loopback only, at the ports 8080 to 8082.
+# Ports are published on loopback only: 8080 to 8082 for the nodes' HTTP, and 9090 for Prometheus.
 name: capacity
 
 x-node: &node
   image: capacity-service
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
-  environment:
+  # The service "setup" builds it.
+  pull_policy: never
+  environment: &environment
     # All that a node has to know. It meets the others there.
     ACTORKIT_JOURNAL: postgresql://capacity:capacity@postgres/capacity
+    # For Prometheus, which sends the token.
+    ACTORKIT_OPERATIONS: 0.0.0.0:9180
+    ACTORKIT_OPERATIONS_ACCESS: token
+  expose: ["9180"]
   depends_on:
-    postgres:
-      condition: service_healthy
+    setup:
+      condition: service_completed_successfully
   restart: on-failure
   # Longer than leaving takes at worst.
   stop_grace_period: 35s
@@ -37,6 +40,23 @@ services:
       test: ["CMD", "pg_isready", "-h", "127.0.0.1", "-U", "capacity"]
       interval: 1s
       retries: 60
+  # Creates the journal unless it exists, and writes its operator token for Prometheus.
+  setup:
+    image: capacity-service
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+    pull_policy: build
+    environment: *environment
+    # A new volume belongs to root.
+    user: root
+    entrypoint: ["sh", "-c"]
+    command: ['actorkit journal init "$$ACTORKIT_JOURNAL" && actorkit journal token > /run/actorkit/token']
+    volumes:
+      - token:/run/actorkit
+    depends_on:
+      postgres:
+        condition: service_healthy
   n1:
     <<: *node
     hostname: n1
@@ -49,6 +69,17 @@ services:
     <<: *node
     hostname: n3
     ports: ["127.0.0.1:8082:8080"]
+  prometheus:
+    image: prom/prometheus:v2.53.0
+    volumes:
+      - ./monitoring/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
+      - ./monitoring/alerts.yaml:/etc/prometheus/alerts.yaml:ro
+      - token:/run/actorkit:ro
+    ports: ["127.0.0.1:9090:9090"]
+    depends_on:
+      setup:
+        condition: service_completed_successfully
 
 volumes:
   journal:
+  token:

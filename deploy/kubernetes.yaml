@@ -7,6 +7,13 @@
 #   kubectl apply -f deploy/kubernetes.yaml
 #
 # Nodes meet in the journal, and connect to each other's pods directly.
+#
+# Prometheus needs the operator token. Once the nodes run, store it in Prometheus' namespace, here "monitoring":
+#
+#   kubectl exec deploy/capacity -- actorkit journal token |
+#     kubectl create secret generic actorkit-token --namespace monitoring --from-file=token=/dev/stdin
+#
+# docs/how-to/dashboards-and-alerts.md has the scrape configuration.
 
 # How clients find nodes that are ready. Any of them answers any request.
 apiVersion: v1
@@ -20,6 +27,22 @@ spec:
     - name: http
       port: 80
       targetPort: http
+---
+# How Prometheus finds every node: the name resolves to the addresses of all pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: capacity-operations
+spec:
+  clusterIP: None
+  # A node that is not ready has the metrics that say why.
+  publishNotReadyAddresses: true
+  selector:
+    app: capacity
+  ports:
+    - name: operations
+      port: 9180
+      targetPort: operations
 ---
 # "kubectl drain" moves one node after the other: the next one once there is another in place of the last.
 apiVersion: policy/v1
@@ -77,9 +100,17 @@ spec:
             # So long a node that is to end serves on, until nobody sends it new requests any more.
             - name: ACTORKIT_LEAVE_DELAY_S
               value: "5"
+            # For Prometheus, which sends the token.
+            - name: ACTORKIT_OPERATIONS
+              value: 0.0.0.0:9180
+            # Also from loopback, where the requests of a service mesh arrive.
+            - name: ACTORKIT_OPERATIONS_ACCESS
+              value: token
           ports:
             - name: http
               containerPort: 8080
+            - name: operations
+              containerPort: 9180
           # Only the process itself counts: neither storage nor other nodes get better by a restart of this one.
           livenessProbe:
             httpGet:

@@ -1,0 +1,12 @@
+# Prometheus' configuration for the nodes of compose.yaml.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+rule_files:
+  - alerts.yaml
+scrape_configs:
+  - job_name: actorkit
+    authorization:
+      credentials_file: /run/actorkit/token
+    static_configs:
+      - targets: ["n1:9180", "n2:9180", "n3:9180"]
