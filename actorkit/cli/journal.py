@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import TypeVar
 
 import click
 
-from actorkit._util.terminal import printable_json
+from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import (
     as_json,
     migrate_sqlite,
@@ -23,12 +24,14 @@ from actorkit.cli.opened import (
 from actorkit.cli.options import JournalCommand, only_journal_url
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
+from actorkit.journal.archive.archiver import archive_of
 from actorkit.journal.copying import copy_journal
+from actorkit.journal.packed_gaps import pack_gaps
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite.backup import back_up
+from actorkit.journal.sqlite.backup import archive_location, back_up, damage_in
 from actorkit.journal.sqlite.backup import restore as put_back
-from actorkit.journal.survey import Survey, survey
+from actorkit.journal.survey import FAULTS_MAX, Survey, survey
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import operator_token
 from actorkit.persistence.forms import described
@@ -155,10 +158,9 @@ def verify(url: str) -> None:
     """
     found = _surveyed(url)
     if found.faults:
+        count = f"{FAULTS_MAX} or more" if len(found.faults) >= FAULTS_MAX else len(found.faults)
         raise click.ClickException(
-            "\n".join(
-                [f"The journal is corrupt. Restore it from a backup. Faults found: {len(found.faults)}", *found.faults]
-            )
+            "\n".join([f"The journal is corrupt. Restore it from a backup. Faults found: {count}", *found.faults])
         )
     click.echo(f"Checked {found.records:,} records. All are present, in order and readable.")
 
@@ -169,6 +171,10 @@ def _surveyed(url: str) -> Survey:
 
         async def work(store: Store) -> None:
             results.append(await survey(store, progress))
+            if isinstance(store, SqliteJournal):
+                # Entities are read through other indexes than the logs.
+                damage = await asyncio.to_thread(damage_in, store.file)
+                results[0].faults += [f"the database file: {each}" for each in damage]
 
         with_journal(url, work)
     return results[0]
@@ -184,7 +190,11 @@ def backup(url: str, file: Path) -> None:
     """
     with progress_shown() as progress:
         _with_file(url, "pg_dump --schema=actorkit", lambda journal: back_up(journal, file, progress))
-    click.echo(f"Wrote the backup to {file}. It contains every command that was acknowledged before the backup began.")
+    if (location := archive_location(file)) is None:
+        rest = "It contains every command that was acknowledged before the backup began."
+    else:
+        rest = f"It lacks the archived records, so also back up the archive at {printable(location)}."
+    click.echo(f"Wrote the backup to {file}. {rest}")
 
 
 @journal.command(cls=JournalCommand)
@@ -240,6 +250,24 @@ def drop_snapshots(url: str, type: str) -> None:
         while deleted := await store.delete_snapshots(type, limit=_SNAPSHOTS_AT_ONCE):
             count += deleted
         click.echo(f"{count} deleted")
+
+    with_journal(url, work)
+
+
+@journal.command("pack-gaps")
+@only_journal_url
+def pack(url: str) -> None:
+    """Store the gaps that retention leaves between archived records as bitmaps.
+
+    From then on, `journal archive` packs new gaps too, and release 0.2.0 cannot open the journal. A journal that a
+    later release has created does not need this command. Nodes may keep running.
+    """
+
+    async def work(store: Store) -> None:
+        index = archive_of(store).index
+        if not await index.is_used():
+            raise click.ClickException("The journal has no archive, so it has no gaps to pack. Nothing was changed.")
+        click.echo(f"Packed {await pack_gaps(store, await index.boundaries(), turn_on=True):,} gaps.")
 
     with_journal(url, work)
 

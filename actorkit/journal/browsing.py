@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from heapq import nlargest
 from typing import Final, NamedTuple, Protocol
 
+from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.checks import INT64_MAX
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
 
@@ -72,11 +74,11 @@ class Browser(Protocol):
     """Read-only searches in one open journal. All methods raise ``JournalError`` if it cannot be read."""
 
     async def count_streams(self) -> dict[str, int]:
-        """Counts the streams of each type, workflows included."""
+        """Counts the streams of each type, workflows included. Deleted streams are left out."""
         ...
 
     async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
-        """The streams of one type whose id contains a text and whose name sorts after ``after``, ascending."""
+        """The live streams of one type whose id contains a text and whose name sorts after ``after``, ascending."""
         ...
 
     async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
@@ -119,7 +121,9 @@ async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX)
     """The sequence of a stream's last event that is not later than ``until_us``, or 0. Reads O(log n) events."""
 
     async def reaches(sequence: int) -> int:
-        found = await store.read_stream(stream, after=sequence - 1, limit=1)
+        # The newest event is always in the database.
+        with recent_events_only() if until_us == INT64_MAX else nullcontext():
+            found = await store.read_stream(stream, after=sequence - 1, limit=1)
         return found[0].sequence if found and found[0].time_us <= until_us else 0
 
     # Times never decrease within a stream, so a binary search applies.

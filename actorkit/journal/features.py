@@ -5,6 +5,8 @@ The mark has three parts, all written in one transaction or before it:
 - a row ``feature:<name>`` in ``meta``. A release that does not know the name refuses to open the journal.
 - ``FEATURES_OFFSET`` added to ``meta.schema``. Release 7f5fd7a takes that for a newer schema, and refuses to open it.
 - a trigger on ``member``, which then rejects the heartbeats of 7f5fd7a nodes that had opened the journal earlier.
+
+Release 0.2.0 misreads only ``packing``, a name that it does not know.
 """
 
 from __future__ import annotations
@@ -24,8 +26,9 @@ Heartbeats: TypeAlias = Mapping[str, int]
 """The number of heartbeats of each member."""
 
 _PREFIX: Final = "feature:"
-_OLD_RECORD: Final = b"\x92\x98"
+_RECORD_7F5FD7A: Final = b"\x92\x98"
 """How a member record of 7f5fd7a begins: a pair whose first item has eight fields. Later releases have more fields."""
+_RECORD_0_2_0: Final = b"\x92\x9a"
 _SILENT_POLLS: Final = 12
 _POLL_S: Final = 0.25
 """A member that is silent for all polls, which last as long as the default lease, has stopped."""
@@ -47,9 +50,13 @@ def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
     return frozenset(feature for feature in known if feature in names)
 
 
+def _misreads(record: bytes, feature: Feature) -> bool:
+    return record.startswith(_RECORD_7F5FD7A) or (feature == "packing" and record.startswith(_RECORD_0_2_0))
+
+
 def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:
-    """Raises ``ConfigurationError`` if a 7f5fd7a node has joined or sent a heartbeat since ``stopped`` was read."""
-    live = [name for name, beats, record in members if record.startswith(_OLD_RECORD) and stopped.get(name) != beats]
+    """Raises ``ConfigurationError`` if an older node has joined or sent a heartbeat since ``stopped`` was read."""
+    live = [name for name, beats, record in members if _misreads(record, feature) and stopped.get(name) != beats]
     if live:
         raise ConfigurationError(
             f"The journal cannot use {feature} yet, because nodes of an older release of actorkit are running and "
@@ -83,17 +90,17 @@ class FeatureMarker:
 
     async def _attempt(self, feature: Feature, generation: int) -> None:
         # A killed node stays in the list of members until another node removes it.
-        members = await self._old_members()
+        members = await self._old_members(feature)
         stopped = {name: beats for name, beats, _ in members}
         for _ in range(_SILENT_POLLS):
             if not members:
                 break
             await asyncio.sleep(_POLL_S)
-            members = await self._old_members()
+            members = await self._old_members(feature)
             check_stopped(feature, members, stopped)
         await self._mark(feature, stopped)
         self._marked.add((feature, generation))
 
-    async def _old_members(self) -> list[tuple[str, int, bytes]]:
+    async def _old_members(self, feature: Feature) -> list[tuple[str, int, bytes]]:
         present = await self._store.announce("", b"")
-        return [(each.member, each.beats, each.record) for each in present if each.record.startswith(_OLD_RECORD)]
+        return [(each.member, each.beats, each.record) for each in present if _misreads(each.record, feature)]

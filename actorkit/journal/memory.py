@@ -22,6 +22,7 @@ from actorkit.journal.checks import (
     refusals,
     shards_of_new,
 )
+from actorkit.journal.listing import DELETED_TYPE, ScannedStream, live_streams
 from actorkit.journal.protocols import (
     ANY,
     Acquired,
@@ -53,6 +54,7 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.journal.removal import Gap, Gaps, PendingOrigin, Removal
+from actorkit.journal.removed_ids import IdPage, MemoryIdPages
 
 __all__ = ["MemoryJournal"]
 
@@ -117,6 +119,7 @@ class MemoryJournal:
     """
 
     removes_records = True
+    counts_removals = True
 
     def __init__(self, *, payload_max_bytes: int = 1 << 20) -> None:
         self._capabilities = Capabilities(
@@ -142,6 +145,7 @@ class MemoryJournal:
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}
         self._releases: dict[str, int] = {}
         self._features: set[Feature] = set()
+        self._id_pages = MemoryIdPages()
         self._gaps = Gaps()
         self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
         """The time of each origin and whether it is pending, by stream and sequence."""
@@ -312,9 +316,18 @@ class MemoryJournal:
         return 0 if found is None else bisect_right(found.keyed, since_us - 1, key=_time_us)
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
+        return await live_streams(self, type, after=after, limit=limit)
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
         self._check_open()
         prefix = f"{type}/"
-        return sorted(name for name in self._streams if name.startswith(prefix) and name > after)[:limit]
+        names = nsmallest(limit, (name for name in self._streams if name.startswith(prefix) and name > after))
+        found: list[ScannedStream] = []
+        for name in names:
+            events, outcomes = self._streams[name].events, self._streams[name].outcomes
+            is_deleted = bool(events) and events[-1].type == DELETED_TYPE
+            found.append(ScannedStream(name, is_deleted, bool(outcomes) and (is_deleted or not events)))
+        return found
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         self._check_open()
@@ -521,6 +534,8 @@ class MemoryJournal:
         ]
         for stream, sequence in found[: max(limit, 0)]:
             del self._snapshots[stream][sequence]
+            if not self._snapshots[stream]:
+                del self._snapshots[stream]
         return len(found[: max(limit, 0)])
 
     # ------------------------------------------------------------------------------------------------------ removal
@@ -559,6 +574,14 @@ class MemoryJournal:
         return [each for each in self._streams.get(stream, _NO_STREAM).outcomes if after < each.position < before][
             :limit
         ]
+
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        self._check_open()
+        return self._id_pages.read(fingerprints)
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        self._check_open()
+        self._id_pages.write(groups)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         self._check_open()

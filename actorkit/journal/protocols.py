@@ -511,7 +511,8 @@ class Journal(Protocol):
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
         """Returns up to `limit` stream names of the entity `type` that sort after `after`, in ascending order.
 
-        A stream that has only an outcome record is included.
+        A stream that has only an outcome record is included. One whose newest event is a deletion is left out; see
+        `actorkit.journal.listing`.
         """
         ...
 
@@ -778,8 +779,8 @@ class FormStore(Protocol):
         ...
 
 
-Feature: TypeAlias = Literal["archive", "deletion", "retention"]
-"""A way to use a journal that release 7f5fd7a would misread."""
+Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
+"""A way to use a journal that an earlier release would misread: 0.2.0 for ``packing``, and 7f5fd7a for all."""
 
 
 class FeatureStore(Protocol):

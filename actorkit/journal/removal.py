@@ -4,6 +4,8 @@ An **origin** is an event that replaces everything before it in its stream: a de
 Recovery starts at the newest origin, so the records before it may be removed. A stream that ends with a deletion may
 be removed whole, and its name then starts again at sequence 1.
 
+An expired outcome of a stream that is deleted or has no events may be removed without an origin.
+
 Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it.
 A position that has no record and lies in no gap is damage. Gaps only grow, so a reader that finds records missing
 reads the gaps afterwards.
@@ -59,7 +61,7 @@ class Removal(NamedTuple):
     """The shard's current epoch. Under any other, nothing is removed."""
     stream: str
     origin_position: int
-    """The position of the origin that makes the records needless."""
+    """The position of the origin that makes the records needless. For expired outcomes, that of one of them."""
     gaps: tuple[Gap, ...]
     """The positions of the records, as ``gaps_of`` gives them."""
     until: int

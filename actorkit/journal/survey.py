@@ -8,19 +8,27 @@ bytes for each entity of one shard.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Final
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
+from typing import Final, TypeVar
 
 import msgspec
 
-from actorkit.errors import JournalCorrupt
+from actorkit._util.backoff import backoff_s
+from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
-__all__ = ["Survey", "survey"]
+__all__ = ["FAULTS_MAX", "Survey", "survey"]
+
+_T = TypeVar("_T")
 
 _PAGE: Final = 2_000
-_FAULTS_MAX: Final = 1_000
+_ATTEMPTS: Final = 4
+_BACKOFF_FIRST_S: Final = 0.25
+_BACKOFF_MAX_S: Final = 1.0
+FAULTS_MAX: Final = 1_000
 """The most faults that are reported; a journal that is damaged all over has one for each record."""
 
 
@@ -42,20 +50,40 @@ class _SurveyedStream:
 async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Survey:
     """Surveys a journal. ``progress`` is told the task, the amount done and the total.
 
-    Data that is too damaged to read, such as a missing archive segment, is a fault that ends its shard's survey. Other
-    errors of the store are raised.
+    Data that is too damaged to read, such as a missing archive segment, is a fault that ends its shard's survey. A read
+    that fails temporarily is retried a few times. Other errors of the store are raised.
     """
     found = Survey()
-    shards = await store.status()
+    shards = await _retried(store.status)
+    for number in sorted(set(range(store.shards)) - {shard.shard for shard in shards}):
+        _add(found, f"shard {number}: its row is missing, so its records cannot be checked")
     done, total = 0, sum(shard.head for shard in shards)
     for shard in shards:
         try:
             async for position in _survey_shard(store, shard, found):
                 progress("read", done + position, total)
+            await _check_head(store, shard, found)
         except JournalCorrupt as error:
             _add(found, f"shard {shard.shard}: {error}")
         done += shard.head
     return found
+
+
+async def _retried(read: Callable[[], Awaitable[_T]]) -> _T:
+    for attempt in range(1, _ATTEMPTS):
+        try:
+            return await read()
+        except JournalUnavailable:
+            await asyncio.sleep(backoff_s(attempt, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
+    return await read()
+
+
+async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
+    """A record after the head is new only if the head has moved since."""
+    if later := await _retried(partial(store.read_log, shard.shard, after=shard.head, limit=1)):
+        (now,) = await _retried(partial(store.status, [shard.shard]))
+        if later[0].position > now.head:
+            _add(found, f"shard {shard.shard}: it ends at position {now.head}, but has a record at {later[0].position}")
 
 
 async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> AsyncIterator[int]:
@@ -64,10 +92,11 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
     position, epoch = 0, 0
     streams: dict[str, _SurveyedStream] = {}
     has_gaps = False
-    while position < shard.head and (page := await store.read_log(shard.shard, after=position, limit=_PAGE)):
+    read = partial(store.read_log, shard.shard, limit=_PAGE)
+    while position < shard.head and (page := await _retried(partial(read, after=position))):
         gaps = Gaps()
         if gapless and page[-1].position - position > len(page):
-            gaps = await gaps_in(store, {shard.shard: (position, page[-1].position)})
+            gaps = await _retried(partial(gaps_in, store, {shard.shard: (position, page[-1].position)}))
         for record in page:
             if record.position > shard.head:
                 page = [each for each in page if each.position <= shard.head]
@@ -89,7 +118,7 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
         if not page:
             break
     if position < shard.head:
-        gaps = await gaps_in(store, {shard.shard: (position, shard.head)})
+        gaps = await _retried(partial(gaps_in, store, {shard.shard: (position, shard.head)}))
         if lost := gaps.first_lost(shard.shard, position, shard.head):
             which = "its last record" if lost[1] == shard.head else "a record"
             _add(found, f"shard {shard.shard}: {which} is missing, at position {lost[1]}")
@@ -99,25 +128,24 @@ async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _Surv
     """Lets a record follow missing events if an origin makes them needless, or if it has been removed too by now."""
     if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
         return
-    if await newest_origin(store, record.stream, None, None) < record.sequence:
-        gaps = await gaps_in(store, {record.shard: (record.position - 1, record.position)})
+    if await _retried(partial(newest_origin, store, record.stream, None, None)) < record.sequence:
+        gaps = await _retried(partial(gaps_in, store, {record.shard: (record.position - 1, record.position)}))
         if not gaps.all:
             return
     streams.setdefault(record.stream, _SurveyedStream()).sequence = record.sequence - 1
 
 
 def _add(found: Survey, fault: str) -> None:
-    if len(found.faults) < _FAULTS_MAX:
+    if len(found.faults) < FAULTS_MAX:
         found.faults.append(fault)
 
 
 def _look_at(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
     """Says what is wrong with a record."""
-    if record.outcome:
-        try:
-            msgspec.msgpack.decode(record.outcome)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            yield f"its stored outcome cannot be read: {error}"
+    if record.outcome and (why := _unreadable(record.outcome)):
+        yield f"its stored outcome cannot be read: {why}"
+    if record.metadata and (why := _unreadable(record.metadata)):
+        yield f"its metadata cannot be read: {why}"
     if not record.sequence:
         return
     stream = streams.get(record.stream) or streams.setdefault(record.stream, _SurveyedStream())
@@ -126,8 +154,14 @@ def _look_at(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[
     if record.time_us < stream.time_us:
         yield f"it is {(stream.time_us - record.time_us) / 1e6:g} s older than the event before it"
     stream.sequence, stream.time_us = record.sequence, record.time_us
-    if record.type:
-        try:
-            msgspec.msgpack.decode(record.payload)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            yield f"it cannot be read: {error}"
+    if record.type and (why := _unreadable(record.payload)):
+        yield f"it cannot be read: {why}"
+
+
+def _unreadable(stored: bytes) -> str:
+    """Why the bytes are not MessagePack, or an empty text."""
+    try:
+        msgspec.msgpack.decode(stored)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        return str(error) or repr(error)
+    return ""

@@ -63,6 +63,8 @@ class GroupCommit:
 
     def __init__(self, journal: Journal, *, settings: WriterSettings = WriterSettings()) -> None:  # noqa: B008 - frozen
         self.batches = 0
+        self.failed_batches = 0
+        """The number of commits that failed or timed out."""
         self.appends = 0
         self.bytes = 0
         self.commit_last_s = 0.0
@@ -166,6 +168,7 @@ class GroupCommit:
                     f"The store has not answered {len(self._overdue)} batches, so no more are sent until it does. "
                     "Check the database."
                 )
+                self.failed_batches += 1
                 self._settle(batch.settled, JournalUnavailable(why))
                 self._start_scheduled = True
                 loop.call_soon(self._start)
@@ -222,6 +225,8 @@ class GroupCommit:
             self.batches += 1
             self.appends += len(batch.appends)
             self.bytes += batch.size_bytes
+        else:
+            self.failed_batches += 1
         # The next commit runs beside the callbacks of this one; its answer comes in a later turn of the loop.
         self._start()
         if not self._in_flight or self._in_flight[-1].has_begun:
@@ -253,6 +258,7 @@ class GroupCommit:
         if batch not in self._in_flight or batch.task is None or batch.task.done():
             return
         self._in_flight.remove(batch)
+        self.failed_batches += 1
         self._overdue.add(batch.task)
         _log.warning("journal.append_timed_out", appends=len(batch.appends), overdue=len(self._overdue))
         timeout_s = self._settings.append_timeout_s

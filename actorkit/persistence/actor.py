@@ -36,6 +36,10 @@ _RECORD_BYTES: Final = 32
 """Added to the size of each event, message and reminder, so that their number is bounded too."""
 
 
+def _is_period(value: object) -> bool:
+    return isinstance(value, timedelta) and value >= timedelta(seconds=1)
+
+
 class PersistentActor(Generic[S, E]):
     """The base class of entities: virtual actors whose state is rebuilt from their events.
 
@@ -51,6 +55,9 @@ class PersistentActor(Generic[S, E]):
 
     The entity type is stored under the name of the class. To choose another name, or to keep the stored name when you
     rename the class, write `class Pool(PersistentActor[...], name="pool")`.
+
+    By default the events of a deleted entity are kept for ever. With `keep_deleted=timedelta(days=30)` in the class
+    line, they are removed 30 days after the deletion. Only the `Deleted` event stays, so that versions never repeat.
     """
 
     entity_type: ClassVar[EntityType | None] = None
@@ -58,7 +65,11 @@ class PersistentActor(Generic[S, E]):
     _entity: Decider
     __size_is_limited__: ClassVar[bool] = True
     __keep__: ClassVar[timedelta | None] = None
-    """For built-in entities: the age of a checkpoint or deletion at which the records before it are removed."""
+    """The age of a checkpoint or deletion at which the records before it are removed."""
+    __keeps_deletion__: ClassVar[bool] = False
+    """True if retention never removes the last deletion, because the outside has seen the entity's versions."""
+    __is_absent__: ClassVar[Callable[[Any], bool] | None] = None
+    """For runs: true of a state in which a run may begin. The activation then reads ``Entity.removals``."""
     __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
     """For built-in entities: converts a command's name and JSON from the inbox into its arguments, or returns ``None``
     if the JSON has the command's own parameters."""
@@ -75,8 +86,20 @@ class PersistentActor(Generic[S, E]):
         """Binds the instance to its entity. actorkit calls this at activation; applications do not."""
         self._entity = entity
 
-    def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
+    def __init_subclass__(
+        cls, *, name: str | None = None, keep_deleted: timedelta | None = None, **kwargs: Any
+    ) -> None:
         super().__init_subclass__(**kwargs)
+        if keep_deleted is not None:
+            if not _is_period(keep_deleted):
+                raise DeclarationError(
+                    f"{cls.__qualname__} has keep_deleted={keep_deleted!r}. Give a timedelta of at least one second, "
+                    "such as keep_deleted=timedelta(days=30), or leave it out to keep deleted entities' events."
+                )
+            cls.__keep__, cls.__keeps_deletion__ = keep_deleted, True
+        elif cls.__keeps_deletion__:
+            # Removal cannot be undone, so each entity type must ask for it.
+            cls.__keep__, cls.__keeps_deletion__ = None, False
         for member in vars(cls):
             if member in _OWN_NAMES and not may_hide(cls, member):
                 raise DeclarationError(
@@ -84,6 +107,10 @@ class PersistentActor(Generic[S, E]):
                 )
         cls.entity_type = None
         declared = state_and_events(cls, PersistentActor)
+        if declared is None and keep_deleted is not None:
+            raise DeclarationError(
+                f"{cls.__qualname__} is a base class, and keep_deleted is not inherited. Give it to each entity class."
+            )
         if declared is not None:
             state, events = declared
             cls.entity_type = EntityType(cls, name or cls.__name__, state, events, _namespace(cls))
@@ -291,7 +318,8 @@ class PersistentActor(Generic[S, E]):
         can be used again, in the same command or a later one, and ``version`` keeps counting.
 
         The earlier events stay in the journal, and so do their idempotency keys. A late retry of an earlier command
-        therefore gets its original reply and does not bring the entity back.
+        therefore gets its original reply and does not bring the entity back. ``keep_deleted`` in the class line
+        limits how long the events stay.
 
         If the class has its own command named ``delete``, call ``super().delete()``.
 

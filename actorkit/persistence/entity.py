@@ -94,6 +94,8 @@ class Entity:
     """The activation whose unanswered calls are to be settled first."""
     fruitless: int = 0
     """The number of activations in a row that have stored nothing."""
+    removals: int | None = 0
+    """For a run that has not begun: how often retention has removed its id. ``None``: the journal keeps no count."""
     opened_at: int = 0
     snapshot_at: int = 0
     size_bytes: int = 0

@@ -4,10 +4,10 @@ time; and, for people, each of its events, who caused it, and the state after it
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
@@ -22,6 +22,7 @@ from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import recover
 from actorkit.persistence.sealed import with_sealed_hidden
+from actorkit.persistence.untyped import restored
 
 __all__ = ["HistoryEntry", "Past", "plain", "read_history", "read_past"]
 
@@ -93,9 +94,17 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 async def read_history(
-    store: Store, stream: str, entity_type: EntityType | None, *, after: int, limit: int | None = None
+    store: Store,
+    stream: str,
+    entity_type: EntityType | None,
+    *,
+    after: int,
+    limit: int | None = None,
+    shown: Callable[[Any], Any] | None = None,
 ) -> AsyncIterator[HistoryEntry]:
     """The events after version ``after``, as plain values; at most ``limit``.
+
+    ``shown`` converts each state, which the next event changes in place; the default is ``plain``.
 
     Raises ``EventError`` for an event that the class cannot use, and what reading the journal raises.
     """
@@ -108,7 +117,7 @@ async def read_history(
     left = sys.maxsize if limit is None else limit
     while left and (page := await store.read_stream(stream, after=after, limit=min(left, _PAGE_EVENTS))):
         for record in page:
-            yield _entry(record, entity_type, state)
+            yield _entry(record, entity_type, state, shown or plain)
         after = page[-1].sequence
         left -= len(page)
 
@@ -121,7 +130,7 @@ async def _start_after_removal(store: Store, stream: str) -> int:
     return first[0].sequence if first[0].type in ORIGIN_NAMES else await newest_origin(store, stream, None, None)
 
 
-def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> HistoryEntry:
+def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: Callable[[Any], Any]) -> HistoryEntry:
     metadata = decode_metadata(record.metadata)
     fields: Any = {}
     if entity_type is not None:
@@ -130,7 +139,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> Hist
     if record.type and entity_type is not None:
         fields = entity_type.codec.decode(record.type, record.version, record.payload)
     elif record.type:
-        fields = msgspec.msgpack.decode(record.payload)
+        fields = msgspec.msgpack.decode(record.payload, ext_hook=restored)
     return HistoryEntry(
         version=record.sequence,
         time=_EPOCH + timedelta(microseconds=record.time_us),
@@ -141,13 +150,24 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any) -> Hist
         cause=metadata.causation,
         key=record.key,
         context=metadata.context,
-        state=None if entity_type is None else plain(state),
+        state=None if entity_type is None else shown(state),
     )
 
 
 def plain(value: Any) -> Any:
     """A state or an event as JSON could have it, and as it is now."""
-    return with_sealed_hidden(msgspec.to_builtins(value, str_keys=True, enc_hook=_shown))
+    try:
+        converted = msgspec.to_builtins(value, str_keys=True, enc_hook=_shown)
+    except TypeError:
+        converted = _with_text_keys(msgspec.to_builtins(value, enc_hook=_shown))
+    return with_sealed_hidden(converted)
+
+
+def _with_text_keys(value: Any) -> Any:
+    """JSON has no keys such as ``None`` or a tuple."""
+    if isinstance(value, dict):
+        return {str(key): _with_text_keys(each) for key, each in cast("dict[object, Any]", value).items()}
+    return [_with_text_keys(each) for each in cast("list[Any]", value)] if isinstance(value, list | tuple) else value
 
 
 def _shown(value: Any) -> Any:

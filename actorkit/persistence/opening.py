@@ -36,6 +36,7 @@ from actorkit.errors import (
 )
 from actorkit.journal.archive.loading import NeedsArchive, database_only
 from actorkit.journal.protocols import StreamStart
+from actorkit.journal.removed_ids import removal_counts
 from actorkit.persistence.calls import Call
 from actorkit.persistence.deciding import without_frames
 from actorkit.persistence.entity import Entity
@@ -80,6 +81,7 @@ class Openings:
         except JournalError:
             # Each finds out by itself what is wrong, and tries again.
             starts = [StreamStart(None, keyed=True)] * len(entities)
+        absent: dict[Entity, Recovery] = {}
         for number, (entity, start) in enumerate(zip(entities, starts, strict=True), 1):
             if number % _FOLDED_AT_ONCE == 0:
                 await asyncio.sleep(0)
@@ -96,7 +98,34 @@ class Openings:
                 services.begin_task(self.open(entity), "actorkit.opening")
                 continue
             entity.has_keys = start.keyed
-            self._begin(entity, recovery, [], [])
+            if entity.entity_type.cls.__is_absent__ is not None and self._may_be_removed(entity, recovery):
+                absent[entity] = recovery
+            else:
+                self._begin(entity, recovery, [], [])
+        if absent:
+            await self._open_absent(absent)
+
+    def _may_be_removed(self, entity: Entity, recovery: Recovery) -> bool:
+        """True for a run that has not begun, if retention may have removed an earlier one of its id."""
+        cls = entity.entity_type.cls
+        has_retention = cls.__keep__ is not None or self._services.features.was_used("retention")
+        return has_retention and cls.__is_absent__ is not None and cls.__is_absent__(recovery.state)
+
+    async def _open_absent(self, absent: dict[Entity, Recovery]) -> None:
+        try:
+            await self._read_removals(list(absent))
+        except JournalError:
+            for entity in absent:
+                self._services.begin_task(self.open(entity), "actorkit.opening")
+        else:
+            for entity, recovery in absent.items():
+                if not entity.ended:
+                    self._begin(entity, recovery, [], [])
+
+    async def _read_removals(self, entities: Sequence[Entity]) -> None:
+        counts = await removal_counts(self._services.store, [each.stream for each in entities])
+        for number, entity in enumerate(entities):
+            entity.removals = None if counts is None else counts[number]
 
     async def open(self, entity: Entity) -> None:
         """Opens one entity from all that its journal has, and settles what its predecessor has left."""
@@ -222,6 +251,8 @@ class Openings:
             try:
                 with nullcontext() if from_archive else database_only():
                     recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
+                if self._may_be_removed(entity, recovery):
+                    await self._read_removals([entity])
                 break
             except JournalFailed as error:
                 services.fatal(error)

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec.structs import force_setattr
 
+from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.protocols import NewEvent
 from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import Event, EventCodec
@@ -15,7 +16,7 @@ from actorkit.persistence.state import Apply, State
 __all__ = ["DELETED", "ORIGIN_NAMES", "Checkpoint", "Deleted", "EntityCodec", "origin_appliers"]
 
 
-class Deleted(Event, name="actorkit.Deleted"):
+class Deleted(Event, name=DELETED_TYPE):
     """The event that ``PersistentActor.delete`` appends. It has no fields.
 
     Every entity can have it without declaring or applying it. A ``Table`` deletes the entity's rows when it sees the

@@ -1,7 +1,8 @@
 """Recovery: snapshot plus tail gives the state that all events give.
 
 It reads through the store's protocol and nothing else; the same function serves activation, ``state_at`` and settling
-after a failed append. It starts at the newest deletion or checkpoint, unless a snapshot is at hand.
+after a failed append. It starts at the newest deletion or checkpoint, unless a snapshot is at hand, and never
+reads the archive for events before that one.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import ConfigurationError, EventError, JournalCorrupt
+from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
@@ -60,7 +62,8 @@ async def recover(
 ) -> Recovery:
     """The state of a stream: now, or after its last event not later than the given sequence and time.
 
-    Raises ``EventError`` for an event that cannot be used, ``JournalCorrupt`` for a gap, and what reading raises.
+    Raises ``EventError`` for an event that cannot be used, ``JournalCorrupt`` for a gap, ``ConfigurationError`` for a
+    past that retention has removed, and what reading raises.
     """
     recovery = await _start(store, entity_type, stream, max_sequence, max_time_us)
 
@@ -77,9 +80,28 @@ async def recover(
     except (EventError, JournalCorrupt):
         # Events before an origin may be unreadable, and retention may be removing them.
         if not await skip_to_origin():
+            if max_sequence is not None or max_time_us is not None:
+                await _check_not_removed(store, stream, max_sequence)
             raise
         await replay(None)
+    if max_time_us is not None and not recovery.sequence:
+        await _check_not_removed(store, stream, None)
     return recovery
+
+
+async def _check_not_removed(store: Store, stream: str, version: int | None) -> None:
+    """Raises ``ConfigurationError`` if retention has removed the first events. Call it when a past is out of reach."""
+    if origin := await newest_origin(store, stream, None, None):
+        first = await store.read_stream(stream, after=0, limit=1)
+        if first and first[0].sequence > 1:
+            known = first[0].sequence if first[0].type in ORIGIN_NAMES else origin
+            if version is None or version < known:
+                raise _removed(stream, version, known)
+
+
+def _removed(stream: str, version: int | None, known: int) -> ConfigurationError:
+    what = "the earliest events" if version is None else f"version {version}"
+    return ConfigurationError(f"Retention has removed {what} of {stream}. Ask for version {known} or a later one.")
 
 
 async def _replay(
@@ -92,7 +114,7 @@ async def _replay(
     max_time_us: int | None,
     skip_to_origin: Callable[[], Awaitable[bool]] | None,
 ) -> None:
-    """Applies the events after ``recovery``. Only a stream of several pages is worth the search for an origin."""
+    """Applies the events after ``recovery``. Only a long or archived stream is worth the search for an origin."""
     ahead: dict[int, asyncio.Task[EventPage]] = {}
     """Reads that are under way, by the sequence after which they begin."""
 
@@ -100,21 +122,23 @@ async def _replay(
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)
         return store.read_events(stream, after=after, limit=limit)
 
+    first = None
+    if skip_to_origin is not None:
+        with recent_events_only():
+            first = await read(0)
+        has_holes = bool(first.sequences) and first.sequences[-1] != len(first.sequences)
+        if ((first.more or has_holes) and await skip_to_origin()) or has_holes:
+            first = None
     try:
-        while (page := await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
-            skip, skip_to_origin = skip_to_origin, None
-            if skip is not None and page.more and await skip():
-                continue
+        while (page := first or await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
+            first = None
             if (
                 max_sequence is not None
                 and page.sequences[0] > recovery.sequence + 1
                 and page.kinds[0][0] in ORIGIN_NAMES
             ):
                 if page.sequences[0] > max_sequence:
-                    raise ConfigurationError(
-                        f"Retention has removed version {max_sequence} of {stream}. Ask for version "
-                        f"{page.sequences[0]} or a later one."
-                    )
+                    raise _removed(stream, max_sequence, page.sequences[0])
                 recovery.sequence = page.sequences[0] - 1
                 continue
             if max_time_us is not None and page.time_us > max_time_us:
@@ -145,7 +169,12 @@ async def _start(
     """The newest usable snapshot, or the empty state."""
     ignored: list[tuple[int, str]] = []
     for stored in await store.load_snapshots(stream, max_sequence=max_sequence, max_time_us=max_time_us):
-        event = await store.read_stream(stream, after=stored.sequence - 1, limit=1)
+        with recent_events_only():
+            event = await store.read_stream(stream, after=stored.sequence - 1, limit=1)
+        if event and event[0].sequence != stored.sequence:
+            if await newest_origin(store, stream, max_sequence, max_time_us) > stored.sequence:
+                break
+            event = await store.read_stream(stream, after=stored.sequence - 1, limit=1)
         state = restore_state(entity_type, stored, event[0] if event else None)
         if not isinstance(state, str):
             return Recovery(state, stored.sequence, stored.time_us, 1, stored.sequence, ignored, len(stored.payload))

@@ -101,6 +101,8 @@ class EntityServices:
     """The run of a workflow with this stream, if it is being executed here."""
     run_version: Callable[[str, int, int], int] = lambda _, own, asked: min(own, asked)
     """(workflow, its version here, the caller's version): the version that a new run gets."""
+    has_old_owners: Callable[[], bool] = lambda: False
+    """True if a node of 0.2.0 or earlier may take over a run."""
     members: Callable[[], Sequence[Any]] = tuple
     """The members of the cluster as this node sees them. Declared schedules read their labels."""
     drivers: dict[int, int] = field(default_factory=dict[int, int])

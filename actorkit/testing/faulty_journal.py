@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
+from actorkit.journal.listing import ScannedStream, scan_streams
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
@@ -29,6 +30,7 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
 )
 from actorkit.journal.removal import removal_store
+from actorkit.journal.removed_ids import id_page_store
 from actorkit.testing.forwarding import ForwardingStore
 
 __all__ = ["BatchFault", "FaultyJournal", "Spoil"]
@@ -173,6 +175,14 @@ class FaultyJournal(ForwardingStore):
     def secret(self) -> bytes:
         return self.inner.secret
 
+    @property
+    def identity(self) -> int:
+        return getattr(self.inner, "identity", 0)
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        self._check("streams")
+        return await scan_streams(self.inner, type, after=after, limit=limit)
+
     async def open(self, shards: int | None) -> None:
         await self.inner.open(shards)
 
@@ -185,6 +195,10 @@ class FaultyJournal(ForwardingStore):
     @property
     def removes_records(self) -> bool:
         return removal_store(self.inner) is not None
+
+    @property
+    def counts_removals(self) -> bool:
+        return id_page_store(self.inner) is not None
 
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
         self._check(method)

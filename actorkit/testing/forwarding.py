@@ -25,6 +25,7 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.journal.removal import Gap, PendingOrigin, Removal
+from actorkit.journal.removed_ids import IdPage
 
 __all__ = ["WRITES", "ForwardingStore"]
 
@@ -42,6 +43,7 @@ WRITES: Final = frozenset(
         "enter_release",
         "forget_forms",
         "use_feature",
+        "write_id_pages",
         "remove_records",
     }
 )
@@ -54,6 +56,11 @@ class ForwardingStore(ABC):
     @property
     def removes_records(self) -> bool:
         """True if the store behind this one is a ``RemovalStore``."""
+        return True
+
+    @property
+    def counts_removals(self) -> bool:
+        """True if the store behind this one is an ``IdPageStore``."""
         return True
 
     @abstractmethod
@@ -206,6 +213,13 @@ class ForwardingStore(ABC):
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
         found: list[Recorded] = await self._forward("read_outcomes", stream, after=after, before=before, limit=limit)
         return found
+
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        pages: list[IdPage] = await self._forward("read_id_pages", list(fingerprints))
+        return pages
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        await self._forward("write_id_pages", list(groups))
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         results: list[bool] = await self._forward("remove_records", list(removals))

@@ -1,4 +1,5 @@
-"""Retention: removes finished runs, earlier histories of runs, and old records of built-in entities.
+"""Retention: removes finished runs, earlier histories of runs, old records of built-in entities, the events of deleted
+entities with ``keep_deleted``, and the expired idempotency keys of ids that do not live.
 
 Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
 deletion is ordered with every other call to it. From then on it is like any stream with an origin: its records are
@@ -8,6 +9,7 @@ removed in small transactions, and a sweep that is interrupted is continued by a
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
@@ -17,6 +19,7 @@ import structlog
 
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
+from actorkit.journal.listing import scan_streams
 from actorkit.journal.protocols import Feature
 from actorkit.journal.removal import PendingOrigin, Removal, RemovalStore, removal_store
 from actorkit.journal.removed_ids import count_removals
@@ -39,6 +42,8 @@ _INTERVAL_MIN_S: Final = 0.5
 _INTERVAL_MAX_S: Final = 3600.0
 _FIRST_SWEEP_MAX_S: Final = 30.0
 """A node that restarts more often than once per interval still sweeps."""
+_LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
+"""The sweep for leftovers reads the name of every stream, and keys last for more than a day."""
 _LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
 _POSTPONED_MAX: Final = 100_000
@@ -46,33 +51,38 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class Retention:
-    """Runs one task for each entity type that has ``__keep__`` and is in use."""
+    """Runs the sweeps of the entity types that are in use."""
 
     def __init__(self, region: Region, services: EntityServices) -> None:
         self._region = region
         self._services = services
-        self._sweepers: dict[str, _Sweeper] = {}
+        self._sweepers: list[_Sweeper] = []
+        self._types: set[str] = set()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
 
     def add(self, entity_type: EntityType) -> None:
-        """Starts to sweep the entities of this type, if it has ``__keep__``."""
+        """Starts to sweep the entities of this type."""
         keep: timedelta | None = entity_type.cls.__keep__
         removing = removal_store(self._services.store)
-        if keep is None or removing is None or entity_type.name in self._sweepers or self._is_closed:
+        if removing is None or entity_type.name in self._types or self._is_closed:
             return
-        sweeper = self._sweepers[entity_type.name] = _Sweeper(self._region, self._services, removing, entity_type, keep)
-        self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
+        self._types.add(entity_type.name)
+        parts = self._region, self._services, removing, entity_type
+        for sweeper in ([] if keep is None else [_HistorySweeper(*parts, keep)]) + [_LeftoverSweeper(*parts)]:
+            self._sweepers.append(sweeper)
+            self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
 
     async def sweep(self) -> None:
         """Removes now what is old enough in this node's shards. Raises ``JournalError``."""
-        for sweeper in list(self._sweepers.values()):
+        # Leftovers come last, because removing a run lets the outcomes of its steps expire.
+        for sweeper in sorted(self._sweepers, key=lambda each: isinstance(each, _LeftoverSweeper)):
             await sweeper.sweep()
 
     @property
     def failing(self) -> int:
         """The number of types whose last sweep failed, or has postponed an entity because of an error."""
-        return sum(sweeper.has_failed or bool(sweeper.faulty) for sweeper in list(self._sweepers.values()))
+        return len({sweeper.type for sweeper in list(self._sweepers) if sweeper.has_failed or sweeper.faulty})
 
     async def close(self) -> None:
         self._is_closed = True
@@ -81,18 +91,19 @@ class Retention:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-class _Sweeper:
-    """Sweeps one entity type."""
+class _Sweeper(ABC):
+    """Repeats one kind of sweep for one entity type."""
+
+    _first_s = _postponed_s = _INTERVAL_MAX_S
+    _interval_s = _LEFTOVERS_INTERVAL_S
 
     def __init__(
-        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType, keep: timedelta
+        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType
     ) -> None:
         self._region = region
         self._services = services
         self._removing = removing
-        self._type = entity_type.name
-        self._has_runs = issubclass(entity_type.cls, RunHistory)
-        self._keep = keep
+        self.type = entity_type.name
         self._lock = asyncio.Lock()
         self._postponed: dict[str, int] = {}
         """Streams that are still needed, or could not be read, each with the time of the next look at it."""
@@ -101,8 +112,7 @@ class _Sweeper:
         self.has_failed = False
 
     async def run(self) -> None:
-        interval_s = min(max(self._keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
-        await asyncio.sleep(min(interval_s, _FIRST_SWEEP_MAX_S))
+        await asyncio.sleep(self._first_s)
         while True:
             has_failed = True
             try:
@@ -112,11 +122,11 @@ class _Sweeper:
                 self._services.fatal(error)
                 return
             except JournalError as error:
-                _log.warning("retention.interrupted", type=self._type, why=str(error))
+                _log.warning("retention.interrupted", type=self.type, why=str(error))
             except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention
-                _log.exception("retention.failed", type=self._type)
+                _log.exception("retention.failed", type=self.type)
             self.has_failed = has_failed
-            await asyncio.sleep(min(interval_s, _FIRST_SWEEP_MAX_S) if has_failed else interval_s)
+            await asyncio.sleep(self._first_s if has_failed else self._interval_s)
 
     async def sweep(self) -> None:
         async with self._lock:
@@ -125,37 +135,93 @@ class _Sweeper:
             services = self._services
             now_us = services.clock.wall_us()
             self._postponed = {stream: at_us for stream, at_us in self._postponed.items() if at_us > now_us}
-            trimmer = Trimmer(services.store, self._removing, services.settings, now_us)
-            until_us = max(now_us - self._keep // _MICROSECOND, 0)
-            for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
-                await self._sweep_runs(trimmer, phase, until_us)
-            await self._sweep_origins(trimmer, until_us)
+            await self._sweep(Trimmer(services.store, self._removing, services.settings, now_us), now_us)
             self.faulty.intersection_update(self._postponed)
             self.has_failed = False
 
+    @abstractmethod
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
+
+    async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
+        """Carries out the removals that ``plan`` gives for each stream, one after another."""
+        while removals := list((await self._each(streams, plan)).values()):
+            results = await self._removing.remove_records(removals)
+            done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
+            for removal in done:
+                self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
+                if removal.whole:
+                    self._passivate(removal.stream)
+            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
+
+    def _passivate(self, stream: str) -> None:
+        """An activation that stays has an outdated sequence. Its next append conflicts, and it recovers."""
+        entity = self._region.memory.here.get(PersistenceId.parse(stream))
+        if entity is not None and entity.idle:
+            self._region.memory.remove(entity)
+
+    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
+        due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
+        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
+
+    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
+        """Works on the streams concurrently. One that fails, or has no result, is postponed and stops no other."""
+        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
+        found: dict[str, T] = {}
+        for stream, result in zip(streams, results, strict=True):
+            self.faulty.discard(stream)
+            if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
+                _log.warning("retention.postponed", entity=stream, why=str(result))
+            elif isinstance(result, BaseException):
+                raise result
+            elif result is not None:
+                found[stream] = result
+                continue
+            if len(self._postponed) < _POSTPONED_MAX:
+                self._postponed[stream] = self._services.clock.wall_us() + int(self._postponed_s * 1e6)
+                if result is not None:
+                    self.faulty.add(stream)
+        return found
+
+
+class _HistorySweeper(_Sweeper):
+    """Removes the runs and the histories that are older than the type's ``__keep__``."""
+
+    def __init__(
+        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType, keep: timedelta
+    ) -> None:
+        super().__init__(region, services, removing, entity_type)
+        self._has_runs = issubclass(entity_type.cls, RunHistory)
+        self._keeps_deletion = entity_type.cls.__keeps_deletion__
+        self._keep = keep
+        self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
+        self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
+        self._postponed_s = min(keep.total_seconds(), _INTERVAL_MAX_S)
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        until_us = max(now_us - self._keep // _MICROSECOND, 0)
+        for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
+            await self._sweep_runs(trimmer, phase, until_us)
+        await self._sweep_origins(trimmer, until_us)
+
     async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
-        read, after = partial(self._services.store.read_runs, self._type, phase, until_us=until_us), None
+        read, after = partial(self._services.store.read_runs, self.type, phase, until_us=until_us), None
         while runs := await read(after=after, limit=_LISTED_AT_ONCE):
             after = runs[-1].step, runs[-1].begun_us, runs[-1].stream
             ended = {run.stream: run.changed_us for run in runs if run.changed_us <= until_us}
             for streams in self._batches(ended):
                 if not (await self._turn_on("retention") and await self._turn_on("deletion")):
                     return
-                await self._remove(trimmer, await self._expire(trimmer, streams, ended))
+                await self._trim(trimmer, await self._expire(trimmer, streams, ended))
 
     async def _sweep_origins(self, trimmer: Trimmer, until_us: int) -> None:
-        read, after = partial(self._removing.read_origins, self._type, until_us=until_us), PendingOrigin(-1, "", 0)
+        read, after = partial(self._removing.read_origins, self.type, until_us=until_us), PendingOrigin(-1, "", 0)
         while origins := await read(after=after, limit=_LISTED_AT_ONCE):
             after = origins[-1]
             newest = {origin.stream: origin.sequence for origin in origins}
             for streams in self._batches(newest):
                 if not await self._turn_on("retention"):
                     return
-                await self._remove(trimmer, {stream: newest[stream] for stream in streams})
-
-    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
-        due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
-        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
+                await self._trim(trimmer, {stream: newest[stream] for stream in streams})
 
     async def _turn_on(self, feature: Feature) -> bool:
         features = self._services.features
@@ -182,45 +248,33 @@ class _Sweeper:
         counts = await count_removals(self._services.store, {name: each.removals for name, each in needless.items()})
         return await self._each(list(needless), expire)
 
-    async def _remove(self, trimmer: Trimmer, origins: Mapping[str, int]) -> None:
+    async def _trim(self, trimmer: Trimmer, origins: Mapping[str, int]) -> None:
         """Removes the records before these origins, as far as they are not needed."""
 
         async def plan(stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
-            return await trimmer.next_removal(shard.number, shard.epoch, stream, origins[stream])
+            return await trimmer.next_removal(
+                shard.number, shard.epoch, stream, origins[stream], keeps_deletion=self._keeps_deletion
+            )
 
-        streams = list(origins)
-        while removals := list((await self._each(streams, plan)).values()):
-            results = await self._removing.remove_records(removals)
-            done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
-            for removal in done:
-                self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
-                if removal.whole:
-                    self._passivate(removal.stream)
-            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
+        await self._remove(list(origins), plan)
 
-    def _passivate(self, stream: str) -> None:
-        """An activation that stays has an outdated sequence. Its next append conflicts, and it recovers."""
-        entity = self._region.memory.here.get(PersistenceId.parse(stream))
-        if entity is not None and entity.idle:
-            self._region.memory.remove(entity)
 
-    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
-        """Works on the streams concurrently. One that fails, or has no result, is postponed and stops no other."""
-        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
-        found: dict[str, T] = {}
-        for stream, result in zip(streams, results, strict=True):
-            self.faulty.discard(stream)
-            if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
-                _log.warning("retention.postponed", entity=stream, why=str(result))
-            elif isinstance(result, BaseException):
-                raise result
-            elif result is not None:
-                found[stream] = result
-                continue
-            if len(self._postponed) < _POSTPONED_MAX:
-                delay_us = min(self._keep // _MICROSECOND, int(_INTERVAL_MAX_S * 1e6))
-                self._postponed[stream] = self._services.clock.wall_us() + delay_us
-                if result is not None:
-                    self.faulty.add(stream)
-        return found
+class _LeftoverSweeper(_Sweeper):
+    """Removes the expired outcomes of ids that are deleted or have no events, such as late calls to removed runs."""
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        store, after = self._services.store, ""
+        # Nobody has asked for this sweep, so it must not be what locks an older release out of the journal.
+        if (await store.features()).isdisjoint({"deletion", "retention"}):
+            return
+
+        async def plan(is_deleted: Mapping[str, bool], stream: str) -> Removal | None:
+            shard = self._region.shard_of(stream)
+            return await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
+
+        while page := await scan_streams(store, self.type, after=after, limit=_LISTED_AT_ONCE):
+            after = page[-1].stream
+            is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
+            for streams in self._batches(is_deleted):
+                await self._remove(streams, partial(plan, is_deleted))

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
-from actorkit.journal.postgres.events import recorded
+from actorkit.journal.postgres.events import IS_DELETED, recorded
 from actorkit.journal.postgres.links import IS_INDEXED, READ_LINKED
 from actorkit.journal.postgres.runs import run_of
 from actorkit.journal.protocols import Recorded, RunEntry
@@ -22,14 +22,19 @@ _COUNT_STREAMS: Final = f"""
         SELECT next.* FROM types CROSS JOIN LATERAL (
             {_TYPE_OF} WHERE name >= type || '0' AND position('/' IN name) > 0 ORDER BY name LIMIT 1) AS next)
     SELECT type, (SELECT count(*) FROM stream WHERE name >= type || '/' AND name < type || '0') FROM types"""  # noqa: S608
-_FIND_STREAMS: Final = """
+_HAS_ORIGINS: Final = "SELECT FROM meta WHERE name = 'feature:deletion'"
+_COUNT_DELETED: Final = f"""
+    SELECT substring(name FOR position('/' IN name) - 1), count(*) FROM stream
+    WHERE name IN (SELECT origin.stream FROM origin) AND position('/' IN name) > 0 AND {IS_DELETED} GROUP BY 1"""  # noqa: S608
+_FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
         SELECT id, name FROM stream WHERE name > $1 AND name < $2
-            AND position($4::bytea IN substring(name FROM $3::integer)) > 0 ORDER BY name LIMIT $5) AS found
+            AND position($4::bytea IN substring(name FROM $3::integer)) > 0 AND NOT {IS_DELETED}
+        ORDER BY name LIMIT $5) AS found
     LEFT JOIN LATERAL (
         SELECT sequence, type, time_us FROM record WHERE record.stream = found.id AND sequence > 0
         ORDER BY sequence DESC LIMIT 1) AS newest ON true
-    ORDER BY name"""
+    ORDER BY name"""  # noqa: S608
 
 _REMINDERS: Final = """SELECT lane, stream, name, at_us, tries, call FROM due WHERE NOT lane AND stream = $1
     ORDER BY name LIMIT $2"""
@@ -76,7 +81,9 @@ class PostgresBrowser:
         self._has_links = False
 
     async def count_streams(self) -> dict[str, int]:
-        return {type.decode(): count for type, count in await self._read(_COUNT_STREAMS)}
+        deleted: dict[bytes, int] = dict(await self._read(_COUNT_DELETED)) if await self._read(_HAS_ORIGINS) else {}
+        counts = {type.decode(): count - deleted.get(type, 0) for type, count in await self._read(_COUNT_STREAMS)}
+        return {type: count for type, count in counts.items() if count > 0}
 
     async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
         first, end = f"{type}/".encode(), f"{type}0".encode()

@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from actorkit.journal.bulk import OUTCOME_MAX_BYTES
+from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
 
@@ -21,14 +22,15 @@ __all__ = [
     "FIND_KEY",
     "FIND_KEYS",
     "FUNCTIONS",
+    "IS_DELETED",
     "READ_EVENTS",
     "READ_LOG",
     "READ_LOGS",
     "READ_STARTS",
     "READ_STREAM",
     "RECENT_KEYS",
+    "SCAN_STREAMS",
     "SKIM_EVENTS",
-    "STREAMS",
     "events_of",
     "recorded",
     "starts_of",
@@ -71,7 +73,15 @@ SKIM_EVENTS: Final = f"""
     SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
 RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
 COUNT_KEYS: Final = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
-STREAMS: Final = "SELECT name FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"
+_ENDS_DELETED: Final = f"""(SELECT type = '{DELETED_TYPE}' FROM record
+    WHERE record.stream = stream.id AND sequence > 0 ORDER BY sequence DESC LIMIT 1)"""  # noqa: S608
+IS_DELETED: Final = f"{_ENDS_DELETED} IS TRUE"
+SCAN_STREAMS: Final = f"""
+    SELECT name, {IS_DELETED}, (
+        SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1) IS TRUE
+        AND {_ENDS_DELETED} IS NOT FALSE
+    FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"""  # noqa: S608
+"""Nulls come first in a descending order, so one step in the index by stream and sequence finds an outcome."""
 
 READ_EVENTS: Final = f"""
     SELECT sequence, type, version, payload, time_us, (SELECT max(sequence) FROM record WHERE {_STREAM}) FROM (

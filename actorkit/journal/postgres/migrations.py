@@ -6,6 +6,7 @@ from typing import Final
 
 from actorkit.journal.postgres.links import LINKS
 from actorkit.journal.postgres.packing import DOMAINS
+from actorkit.journal.postgres.removed_ids import REMOVED_IDS
 
 __all__ = ["REVISIONS", "STEPS"]
 
@@ -161,6 +162,22 @@ END $$;
 """
 """See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
 
+_GAP_PAGES: Final = """
+CREATE TABLE gap_page(first bigint PRIMARY KEY, epoch bigint NOT NULL, bits bytea NOT NULL);
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
+        WHERE oid = 'gap'::regclass AND grantee <> relowner
+    LOOP
+        EXECUTE format('GRANT %s ON gap_page TO %s', granted.privilege_type,
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
+    END LOOP;
+END $$;
+"""
+"""See ``actorkit.journal.packed_gaps``. Each role gets the privileges that it has on ``gap``."""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
@@ -168,6 +185,8 @@ REVISIONS: Final = (
     _ARCHIVE,
     LINKS,
     DOMAINS,
+    REMOVED_IDS,
+    _GAP_PAGES,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.

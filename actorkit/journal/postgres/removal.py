@@ -87,7 +87,8 @@ BEGIN
                 SELECT FROM unnest(
                     firsts[gaps_start : gaps_end[n]] || origins[n], lasts[gaps_start : gaps_end[n]] || origins[n]
                 ) AS asked(low, high)
-                WHERE (SELECT first FROM gap WHERE last >= low ORDER BY last LIMIT 1) <= high);
+                WHERE (SELECT first FROM gap WHERE last >= low ORDER BY last LIMIT 1) <= high
+                    OR overlaps_page(low, high));
         IF is_valid AND wholes[n] THEN
             is_valid := NOT EXISTS (
                 SELECT FROM (SELECT log FROM record WHERE stream = stream_id OFFSET 0) AS own WHERE NOT EXISTS (

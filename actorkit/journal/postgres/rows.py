@@ -24,7 +24,7 @@ READ: Final = {
         SELECT * FROM form WHERE (type, event, version, form) > ($1, $2, $3, $4)
         ORDER BY type, event, version, form LIMIT $5""",
     "release": "SELECT * FROM release WHERE number > $1 ORDER BY number LIMIT $2",
-    "gap": "SELECT last, first, epoch FROM gap WHERE last > $1 ORDER BY last LIMIT $2",
+    "removed_id": "SELECT * FROM removed_id WHERE first > $1 ORDER BY first LIMIT $2",
     "origin": "SELECT * FROM origin WHERE (stream, sequence) > ($1, $2) ORDER BY stream, sequence LIMIT $3",
 }
 
@@ -74,6 +74,10 @@ ADD: Final = {
     "release": "INSERT INTO release SELECT * FROM unnest($1::bigint[], $2::bytea[])",
     "gap": "SELECT {schema}.copy_gaps($1, $2, $3) WHERE {guard}",
     "origin": "INSERT INTO origin SELECT * FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])",
+    "removed_id": """
+        INSERT INTO removed_id SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[])
+        ON CONFLICT (first) DO UPDATE
+        SET version = excluded.version, base = excluded.base, entries = excluded.entries""",
     "head": """
         UPDATE shard SET head = given.head FROM unnest($1::integer[], $2::bigint[]) AS given(shard, head)
         WHERE shard.shard = given.shard""",

@@ -16,13 +16,18 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from actorkit.journal.postgres import events, forms, inbox, members, outbox, removal, snapshots
-from actorkit.journal.postgres.migrations import STEPS
+from actorkit.journal.postgres import events, forms, gap_pages, inbox, members, outbox, removal, snapshots
+from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 
-__all__ = ["FUNCTIONS", "NAMES"]
+__all__ = ["FUNCTIONS", "NAMES", "TABLES"]
 
-FUNCTIONS: Final = "".join(table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms, removal))
+FUNCTIONS: Final = "".join(
+    table.FUNCTIONS for table in (members, events, outbox, inbox, snapshots, forms, removal, gap_pages)
+)
 """All server functions of this version. They are replaced after every migration."""
 
 NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))
-"""The names of all tables and functions."""
+"""The names of all functions, and of the tables that every journal has."""
+
+TABLES: Final = tuple(re.findall(r"CREATE TABLE (\w+)", "".join((*STEPS, *REVISIONS))))
+"""The names of all tables, including those of revisions."""

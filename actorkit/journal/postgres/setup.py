@@ -20,6 +20,9 @@ _log = structlog.get_logger("actorkit.journal")
 
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
+_REVISIONS_FOR_FEATURES: Final = 6
+"""Features work without the later revisions, so a role that cannot run those keeps what it has."""
+_REVISIONS_FOR_PACKING: Final = 8
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
         ELSE has_schema_privilege(to_regnamespace($1), 'CREATE') END"""
@@ -76,7 +79,7 @@ class Setup:
             ) from error
         await connection.execute(f"""
             INSERT INTO meta VALUES ('schema', {len(STEPS)}), ('revision', {len(REVISIONS)}), ('shards', {shards}),
-                ('generation', 1), ('joined', 0);
+                ('generation', 1), ('joined', 0), ('packs_gaps', 1);
             INSERT INTO shard SELECT n, 0, 0 FROM generate_series(0, {shards - 1}) AS n;
             INSERT INTO lease SELECT n, 0, '' FROM generate_series(0, {shards - 1}) AS n""")  # noqa: S608 - numbers
         await connection.execute("INSERT INTO secret VALUES ($1)", os.urandom(_SECRET_BYTES))
@@ -125,7 +128,7 @@ class Setup:
         await self.find()
         meta = await self._meta()
         revision = await self.try_to_revise(meta.get("revision", 0))
-        if revision < len(REVISIONS):
+        if revision < (_REVISIONS_FOR_PACKING if feature == "packing" else _REVISIONS_FOR_FEATURES):
             raise ConfigurationError(
                 f"{self._place} cannot use {feature} until its tables are upgraded. Run `actorkit journal upgrade` as "
                 "the owner of the tables, then try again."

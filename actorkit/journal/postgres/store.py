@@ -19,14 +19,29 @@ from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
 from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
+from actorkit.journal.listing import ScannedStream, live_streams
+from actorkit.journal.packed_gaps import all_rows, with_packed
 from actorkit.journal.positions import POSITION_BITS, log_ranges
-from actorkit.journal.postgres import archive, events, forms, inbox, members, outbox, removal, runs, snapshots, standby
+from actorkit.journal.postgres import (
+    archive,
+    events,
+    forms,
+    inbox,
+    members,
+    outbox,
+    removal,
+    removed_ids,
+    runs,
+    snapshots,
+    standby,
+)
 from actorkit.journal.postgres import rows as postgres_rows
 from actorkit.journal.postgres.address import check_schema_name, parse_address
 from actorkit.journal.postgres.advertising import LOOPBACK, local_host
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.browsing import PostgresBrowser
 from actorkit.journal.postgres.connections import Connection, Connections, Contradiction
+from actorkit.journal.postgres.gap_pages import PostgresGapTables
 from actorkit.journal.postgres.links import build_index
 from actorkit.journal.postgres.pool import Pool
 from actorkit.journal.postgres.servers import Servers
@@ -55,6 +70,7 @@ from actorkit.journal.protocols import (
     Taken,
 )
 from actorkit.journal.removal import Gap, PendingOrigin, Removal
+from actorkit.journal.removed_ids import IdPage
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.standby import StandbyState
 
@@ -74,6 +90,7 @@ class PostgresJournal:
     """
 
     removes_records = True
+    counts_removals = True
 
     def __init__(
         self,
@@ -101,6 +118,9 @@ class PostgresJournal:
         )
         self.shards = 0
         self.secret = b""
+        self.identity = 0
+        """The identity of the journal that this one is a copy of, or 0. Known once it is open."""
+        self._has_id_pages = False
         self.revision = 0
         """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
         self.local_host = LOOPBACK
@@ -110,6 +130,7 @@ class PostgresJournal:
         self._pool.is_closed = True
         self._rest = self._browsing = self._members = self._leases = self._appends = self._connections(1)
         self.archive = self._new_archive()
+        self.gap_tables = PostgresGapTables(self._rest.read, self._rest.write)
         self._appender: PostgresAppender | None = None
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
@@ -161,6 +182,7 @@ class PostgresJournal:
         self._appends, self._leases = self._connections(1, urgent=True), self._connections(1, urgent=True)
         self._members = self._connections(2, urgent=True)
         self.archive = self._new_archive()
+        self.gap_tables = PostgresGapTables(self._rest.read, self._rest.write)
         self._appender = PostgresAppender(self._appends, shards=self.shards, settings=self._settings)
         self._append_lock = asyncio.Lock()
         self._appends_waiting = 0
@@ -178,6 +200,7 @@ class PostgresJournal:
             raise NamespaceMismatch("shards", meta["shards"], shards)
         check_finished(self._address.place, meta["generation"], copy_of)
         self.shards, self.revision = meta["shards"], meta.get("revision", 0)
+        self.identity = meta.get("identity", 0)
         self.secret = await connection.fetchval("SELECT secret FROM secret")
         self._channel = await connection.fetchval(inbox.CHANNEL, self._schema)
         server = await connection.fetchval("SELECT host(inet_server_addr())")
@@ -296,9 +319,13 @@ class PostgresJournal:
         return await self.archive.count_keys(found, stream, since_us) if archived else found
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
+        return await live_streams(self, type, after=after, limit=limit)
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
         first, end = _range_of(type)
         names = _bytes(first), _bytes(end), _bytes(after)
-        return [row[0].decode() for row in await self._rest.read(events.STREAMS, *names, max(limit, 0))]
+        rows = await self._rest.read(events.SCAN_STREAMS, *names, max(limit, 0))
+        return [ScannedStream(name.decode(), *rest) for name, *rest in rows]
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         names = [_bytes(stream) for stream in streams]
@@ -480,9 +507,11 @@ class PostgresJournal:
         return await self._rest.read(statement, *arguments) if await self._may_have_origins() else []
 
     async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        if not await self._may_have_origins():
+            return []
         wanted = log_ranges(ranges)
-        rows = await self._read_removal(removal.READ_GAPS, [each[0] for each in wanted], [each[1] for each in wanted])
-        return [Gap(*row) for row in rows]
+        rows = await self._rest.read(removal.READ_GAPS, [each[0] for each in wanted], [each[1] for each in wanted])
+        return await with_packed(self.gap_tables, [Gap(*row) for row in rows], ranges)
 
     async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
         rows = await self._read_removal(removal.FIND_ORIGIN, _bytes(stream), max_sequence, max_time_us)
@@ -497,12 +526,23 @@ class PostgresJournal:
         rows = await self._rest.read(removal.READ_OUTCOMES, _bytes(stream), after, before, limit)
         return await self.archive.outcomes([events.recorded(row) for row in rows], stream, after, before, limit)
 
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        # Another process may run the revision at any time.
+        self._has_id_pages = self._has_id_pages or (await self._rest.read(removed_ids.HAS_TABLE))[0][0]
+        rows = await self._rest.read(removed_ids.READ, list(fingerprints)) if self._has_id_pages else []
+        return [IdPage(*row) for row in rows]
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        await self._rest.write(removed_ids.WRITE, *removed_ids.arguments_of(groups))
+
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         return [row[0] for row in await self._rest.write(removal.REMOVE, *removal.arguments_of(removals))]
 
     # ------------------------------------------------------------------------------------------------------- copies
 
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        if table == "gap":
+            return await all_rows(self.gap_tables, after=after[0], limit=limit)
         return [tuple(row) for row in await self._rest.read(postgres_rows.READ[table], *after, limit)]
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:

@@ -10,7 +10,8 @@ import sqlite3
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import count
 from pathlib import Path
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
@@ -20,9 +21,12 @@ from actorkit.journal.sqlite.members import has_members
 from actorkit.journal.sqlite.schema import check_schema, connect_read_only, stored_schema
 from actorkit.journal.sqlite.upgrade import is_open_elsewhere, outdated_schema
 
-__all__ = ["back_up", "restore"]
+__all__ = ["archive_location", "back_up", "damage_in", "restore"]
 
 _POLL_S = 0.1
+_EPOCH_STEP = 1 << 16
+"""The least amount by which a restore raises the epochs, in case the clock has been set back."""
+_DAMAGE_MAX = 10
 _BESIDE = ("", "-wal", "-shm")
 """The suffixes of all files of a journal."""
 
@@ -75,11 +79,16 @@ def restore(journal: Path, backup: Path) -> Path | None:
             # Rather than the file: if it is a journal that was in use, its newest part is in the log file beside it.
             source.backup(db)
             # What was answered since is gone, and whoever has read it is to notice.
-            db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (int(time.time()),))
+            generation, epoch = _successors(journal)
+            db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (generation,))
+            # The epoch is all that tells the two histories apart once retention has removed their records.
+            db.execute("UPDATE shard SET epoch = max(epoch + ?, ?)", (_EPOCH_STEP, epoch))
         # Before the journal is moved away, so that a full disk leaves it in place.
         sync(part)
         if journal.exists():
-            former = journal.with_name(f"{journal.name}.before-{time.strftime('%Y%m%d-%H%M%S')}")
+            name = f"{journal.name}.before-{time.strftime('%Y%m%d-%H%M%S')}"
+            names = (journal.with_name(f"{name}.{n}" if n > 1 else name) for n in count(1))
+            former = next(each for each in names if not each.exists())
             # The log file first: without it the journal would lack its newest part, and with it the backup gets that.
             for beside in reversed(_BESIDE):
                 if (file := journal.with_name(journal.name + beside)).exists():
@@ -87,6 +96,52 @@ def restore(journal: Path, backup: Path) -> Path | None:
         for beside in _BESIDE[1:]:
             journal.with_name(journal.name + beside).unlink(missing_ok=True)
     return former
+
+
+def _successors(journal: Path) -> tuple[int, int]:
+    """A generation and an epoch above those of the history that a restore discards."""
+    generation, epoch = int(time.time()), time.time_ns() // 1000
+    # A missing or damaged journal is the usual reason for a restore. The clock must do then.
+    with suppress(sqlite3.Error, TypeError), closing(_connect_untouched(journal)) as db:
+        generation = max(generation, _generation(db) + 1)
+        # The step covers the epochs that only the log file has.
+        epoch = max(epoch, db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + _EPOCH_STEP)
+    return generation, epoch
+
+
+def _connect_untouched(file: Path) -> sqlite3.Connection:
+    """Reads a file that nobody writes. It ignores the log file, and creates no file beside it."""
+    return sqlite3.connect(f"{file.resolve().as_uri()}?immutable=1&mode=ro", uri=True)
+
+
+def _generation(db: sqlite3.Connection) -> int:
+    generation: int = db.execute("SELECT value FROM meta WHERE name = 'generation'").fetchone()[0]
+    return generation
+
+
+def archive_location(file: Path) -> str | None:
+    """The location of the archive that a backup refers to, if it has one."""
+    with closing(_connect_untouched(file)) as db:
+        if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'segment'").fetchone() is None:
+            return None
+        found = db.execute("SELECT location FROM archive WHERE EXISTS (SELECT 1 FROM segment)").fetchone()
+    return None if found is None else str(found[0])
+
+
+def damage_in(file: Path) -> list[str]:
+    """The first faults that SQLite finds in the pages and indexes. Raises ``JournalUnavailable`` if it is locked."""
+    try:
+        with closing(connect_read_only(file)) as db:
+            found = [row[0] for row in db.execute(f"PRAGMA integrity_check({_DAMAGE_MAX})")]
+    except sqlite3.DatabaseError as error:
+        _check_not_busy(file, error)
+        return [str(error)]
+    return [] if found == ["ok"] else found
+
+
+def _check_not_busy(file: Path, error: sqlite3.Error) -> None:
+    if is_busy(error):
+        raise JournalUnavailable(f"{file} is locked by another process: {error}. Retry later.") from error
 
 
 def _has_older_nodes(journal: Path) -> bool:
@@ -109,11 +164,18 @@ def _check_journal(file: Path) -> int:
         with closing(connect_read_only(file)) as db:
             schema = stored_schema(db)
             damage = "ok" if schema is None else db.execute("PRAGMA quick_check(1)").fetchone()[0]
+            is_unfinished = schema is not None and damage == "ok" and _generation(db) < 0
     except sqlite3.DatabaseError as error:
+        _check_not_busy(file, error)
         raise ConfigurationError(f"{file} cannot be read as a journal: {error}") from error
     if schema is None:
         raise ConfigurationError(f"{file} is not an actorkit journal. Check the path.")
     if damage != "ok":
         raise ConfigurationError(f"{file} is damaged: {damage}. Use another backup.")
+    if is_unfinished:
+        raise ConfigurationError(
+            f"{file} is an unfinished copy, so it lacks data. Finish it with `actorkit journal copy`, or use another "
+            "file."
+        )
     check_schema(file, schema)
     return schema

@@ -15,6 +15,7 @@ from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
 from actorkit.journal.checks import INT64_MAX
 from actorkit.journal.protocols import Recorded, RunEntry
 from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.events import IS_DELETED
 from actorkit.journal.sqlite.links import READ_LINKED
 from actorkit.journal.sqlite.schema import connect_read_only
 
@@ -23,14 +24,18 @@ __all__ = ["SqliteBrowser"]
 T = TypeVar("T")
 
 _NEXT_STREAM: Final = "SELECT name FROM stream WHERE name >= ? ORDER BY name LIMIT 1"
-_COUNT_STREAMS: Final = "SELECT count(*) FROM stream WHERE name >= ? AND name < ?"
-_FIND_STREAMS: Final = """
+_COUNT_STREAMS: Final = f"""
+    SELECT (SELECT count(*) FROM stream WHERE name >= ?1 AND name < ?2) - (
+        SELECT count(*) FROM (SELECT DISTINCT stream AS name FROM origin WHERE stream >= ?1 AND stream < ?2)
+        CROSS JOIN stream USING (name) WHERE {IS_DELETED})"""  # noqa: S608
+"""Only a stream with an origin can be deleted, so the others are counted in the index alone."""
+_FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
         SELECT id, name FROM stream WHERE name > ?1 AND name < ?2
-            AND instr(substr(CAST(name AS BLOB), ?3), ?4) ORDER BY name LIMIT ?5) AS found
+            AND instr(substr(CAST(name AS BLOB), ?3), ?4) AND NOT {IS_DELETED} ORDER BY name LIMIT ?5) AS found
     LEFT JOIN record ON record.stream = found.id
         AND sequence = (SELECT max(sequence) FROM record WHERE record.stream = found.id)
-    ORDER BY name"""
+    ORDER BY name"""  # noqa: S608
 
 _FIRST: Final = """FROM owed AS first WHERE first.lane = owed.lane AND first.stream = owed.stream
     AND first.name = owed.name ORDER BY number LIMIT 1"""
@@ -75,7 +80,7 @@ class SqliteBrowser:
                 # "0" is the character after "/".
                 start = max(f"{type}0", f"{row[0]}\0")
                 counts[type] = db.execute(_COUNT_STREAMS, (f"{type}/", f"{type}0")).fetchone()[0]
-            return counts
+            return {type: count for type, count in counts.items() if count}
 
         return await self._read(count)
 

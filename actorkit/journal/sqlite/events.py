@@ -16,6 +16,7 @@ import msgspec
 
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.bulk import OUTCOME_MAX_BYTES, Skimmed
+from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
 from actorkit.journal.sqlite.statements import KEYS_AT_ONCE
@@ -24,6 +25,7 @@ __all__ = [
     "COUNT_KEYS",
     "FIND_KEY",
     "FIND_KEYS",
+    "IS_DELETED",
     "READ_EVENTS",
     "READ_LARGE",
     "READ_LOG",
@@ -31,8 +33,8 @@ __all__ = [
     "READ_STARTS",
     "READ_STREAM",
     "RECENT_KEYS",
+    "SCAN_STREAMS",
     "SKIM_EVENTS",
-    "STREAMS",
     "outcomes_of",
     "page_of",
     "records_of",
@@ -130,7 +132,15 @@ RECENT_KEYS = f"{_RECORD} WHERE {_KEYED} ORDER BY record.time_us DESC, record.ro
 
 COUNT_KEYS = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
 
-STREAMS = "SELECT name FROM stream WHERE name >= ? AND name < ? AND name > ? ORDER BY name LIMIT ?"
+_NEWEST_TYPE = (
+    "(SELECT type FROM record WHERE record.stream = stream.id AND sequence > 0 ORDER BY sequence DESC LIMIT 1)"
+)
+IS_DELETED = f"{_NEWEST_TYPE} IS '{DELETED_TYPE}'"
+
+SCAN_STREAMS = f"""
+    SELECT name, {IS_DELETED}, EXISTS (SELECT 1 FROM record WHERE record.stream = stream.id AND sequence IS NULL)
+        AND coalesce({_NEWEST_TYPE} = '{DELETED_TYPE}', 1)
+    FROM stream WHERE name >= ?1 AND name < ?2 AND name <> ?3 ORDER BY name LIMIT ?4"""  # noqa: S608 - our own constant
 
 
 _integers = msgspec.json.Decoder(list[int]).decode

@@ -26,6 +26,7 @@ import msgspec
 
 from actorkit.journal.features import FEATURES_OFFSET
 from actorkit.journal.sqlite.links import LINKS
+from actorkit.journal.sqlite.removed_ids import REMOVED_IDS
 
 __all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
 
@@ -88,7 +89,7 @@ def create_tables(db: sqlite3.Connection, shards: int) -> None:
     for statement in _SCHEMA_5:
         db.execute(statement)
     meta = {"schema": 5, "shards": shards, "generation": 1, "touched": 0, "secret": os.urandom(_SECRET_BYTES)}
-    db.executemany("INSERT INTO meta VALUES (?, ?)", meta.items())
+    db.executemany("INSERT INTO meta VALUES (?, ?)", [*meta.items(), ("packs_gaps", 1)])
     db.executemany("INSERT INTO shard VALUES (?, 0, 0)", [(shard,) for shard in range(shards)])
     db.execute("INSERT INTO lease SELECT shard, '' FROM shard")
     migrate(db, 5, lambda task, done, total: None)
@@ -192,11 +193,16 @@ _ARCHIVE: Final = (
 )
 """See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
 
+_GAP_PAGES: Final = ("CREATE TABLE gap_page(first INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, bits BLOB NOT NULL)",)
+"""See ``actorkit.journal.packed_gaps``."""
+
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
     _ARCHIVE,
     LINKS,
+    REMOVED_IDS,
+    _GAP_PAGES,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

@@ -9,6 +9,7 @@ from typing import Final
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import Append
 from actorkit.journal.removal import Gap, Removal
+from actorkit.journal.sqlite.gap_pages import overlaps_page
 
 __all__ = [
     "FIND_ORIGIN",
@@ -94,7 +95,7 @@ def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
 
 def _overlaps_gap(db: sqlite3.Connection, first: int, last: int) -> bool:
     following = db.execute(_NEXT_GAP, (first,)).fetchone()
-    return following is not None and following[0] <= last
+    return (following is not None and following[0] <= last) or overlaps_page(db, first, last)
 
 
 def add_gap(db: sqlite3.Connection, gap: Gap) -> None:

@@ -36,7 +36,7 @@ READ: Final = {
         FROM form WHERE (type, event, version, form) > (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))
         ORDER BY type, event, version, form LIMIT ?""",
     "release": "SELECT number, CAST(digest AS BLOB) FROM release WHERE number > ? ORDER BY number LIMIT ?",
-    "gap": "SELECT last, first, epoch FROM gap WHERE last > ? ORDER BY last LIMIT ?",
+    "removed_id": "SELECT * FROM removed_id WHERE first > ? ORDER BY first LIMIT ?",
     "origin": """
         SELECT CAST(stream AS BLOB), sequence, time_us, CAST(pending_type AS BLOB)
         FROM origin WHERE (stream, sequence) > (CAST(? AS TEXT), ?) ORDER BY stream, sequence LIMIT ?""",
@@ -63,6 +63,7 @@ _ADD: Final = {
     "release": "INSERT INTO release VALUES (?, CAST(? AS TEXT))",
     "gap": "INSERT INTO gap VALUES (?, ?, ?)",
     "origin": "INSERT INTO origin VALUES (CAST(? AS TEXT), ?, ?, CAST(? AS TEXT))",
+    "removed_id": "INSERT OR REPLACE INTO removed_id VALUES (?, ?, ?, ?)",
     "head": "UPDATE shard SET head = ?2 WHERE shard = ?1",
     "shard": "UPDATE shard SET epoch = ?2 WHERE shard = ?1",
     "meta": "INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)",

@@ -26,6 +26,8 @@ from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.bulk import UNDECIDED, AskedKey, Skimmed
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
+from actorkit.journal.listing import ScannedStream, live_streams
+from actorkit.journal.packed_gaps import all_rows, with_packed
 from actorkit.journal.positions import POSITION_BITS, log_ranges
 from actorkit.journal.protocols import (
     Acquired,
@@ -49,11 +51,25 @@ from actorkit.journal.protocols import (
     StreamStart,
 )
 from actorkit.journal.removal import Gap, PendingOrigin, Removal
+from actorkit.journal.removed_ids import IdPage
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite import archive, due, events, features, forms, members, outbox, removal, rows, snapshots
+from actorkit.journal.sqlite import (
+    archive,
+    due,
+    events,
+    features,
+    forms,
+    members,
+    outbox,
+    removal,
+    removed_ids,
+    rows,
+    snapshots,
+)
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.browsing import SqliteBrowser
 from actorkit.journal.sqlite.errors import read_error
+from actorkit.journal.sqlite.gap_pages import SqliteGapTables
 from actorkit.journal.sqlite.migrations import Progress
 from actorkit.journal.sqlite.process import AppendHelper
 from actorkit.journal.sqlite.runs import ACTIVE_RUNS, COUNT_RUNS, READ_RUNS
@@ -79,6 +95,7 @@ class SqliteJournal:
     """
 
     removes_records = True
+    counts_removals = True
 
     def __init__(
         self,
@@ -98,14 +115,18 @@ class SqliteJournal:
         self.shards = 0
         self.generation = 0
         self.secret = b""
+        self.identity = 0
+        """The identity of the journal that this one is a copy of, or 0. Known once it is open."""
         self.local_host = "127.0.0.1"
         self._writer: SqliteWriter | None = None
         self._reader: aiosqlite.Connection | None = None
         self._reads = 0
+        self._inode: tuple[int, int] | None = None
         self._appender = SqliteAppender(shards=0, settings=settings)
         self._helper = AppendHelper(str(self._file), settings)
         self._snapshots: _SnapshotGroup | None = None
         self._snapshots_lock = asyncio.Lock()
+        self.gap_tables = SqliteGapTables(self._read, self._open_writer)
         self.archive = self._new_archive()
         self._features = FeatureMarker(self, self._mark)
 
@@ -116,6 +137,18 @@ class SqliteJournal:
         Next to it are SQLite's `-wal` and `-shm` files, and actorkit's `-lock`, `-lock-gate` and `-member-*` files.
         """
         return self._file
+
+    @property
+    def is_replaced(self) -> bool:
+        """True if the open file is not the one at the journal's path any more, as after a restore."""
+        return self._inode_at_path() != self._inode
+
+    def _inode_at_path(self) -> tuple[int, int] | None:
+        try:
+            found = self._file.stat()
+        except FileNotFoundError:
+            return None
+        return found.st_dev, found.st_ino
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens the store as `KeptStore.open` describes, with `shards` and `copy_of`.
@@ -145,6 +178,8 @@ class SqliteJournal:
             writer.connection.on_rollback(self._appender.forget)
             self.archive = self._new_archive()
             self._reader = await self._connect_reader()
+            self._inode = self._inode_at_path()
+            self.identity = await self._read_identity(self._reader)
             await self._helper.open(writer.connection.failed_elsewhere)
         except BaseException:
             reader, self._reader = self._reader, None
@@ -201,6 +236,13 @@ class SqliteJournal:
             return await connection
         except sqlite3.Error as error:
             raise read_error(error, str(self._file)) from error
+
+    async def _read_identity(self, reader: aiosqlite.Connection) -> int:
+        try:
+            found = list(await reader.execute_fetchall("SELECT value FROM meta WHERE name = 'identity'"))
+        except sqlite3.Error as error:
+            raise read_error(error, str(self._file)) from error
+        return int(found[0][0]) if found else 0
 
     async def close(self) -> None:
         """Closes the connections, the writer's last: the last one to close makes a checkpoint."""
@@ -325,9 +367,12 @@ class SqliteJournal:
         return await self.archive.count_keys(found, stream, since_us) if archived else found
 
     async def streams(self, type: str, *, after: str, limit: int) -> list[str]:
+        return await live_streams(self, type, after=after, limit=limit)
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
         # "0" is the character after "/", so this is the range of all names that begin with "type/".
-        rows = await self._read(events.STREAMS, (f"{type}/", f"{type}0", after, limit))
-        return [row[0] for row in rows]
+        rows = await self._read(events.SCAN_STREAMS, (max(f"{type}/", after), f"{type}0", after, max(limit, 0)))
+        return [ScannedStream(name, bool(is_deleted), bool(has_leftovers)) for name, is_deleted, has_leftovers in rows]
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         starts: list[StreamStart] = []
@@ -487,7 +532,7 @@ class SqliteJournal:
         gaps: list[Gap] = []
         for _, statement, parameters in look_up(removal.READ_GAPS, log_ranges(ranges)):
             gaps += starmap(Gap, await self._read(statement, tuple(parameters)))
-        return gaps
+        return await with_packed(self.gap_tables, gaps, ranges)
 
     async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
         rows = await self._read(removal.FIND_ORIGIN, (stream, max_sequence, max_time_us))
@@ -500,6 +545,12 @@ class SqliteJournal:
         rows = await self._read(removal.READ_OUTCOMES, (stream, after, before, limit))
         return await self.archive.outcomes(list(starmap(Recorded, rows)), stream, after, before, limit)
 
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        return list(starmap(IdPage, await self._read(removed_ids.READ, (json.dumps(list(fingerprints)),))))
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        await self._open_writer().run(lambda db: removed_ids.write(db, groups), pages=lambda: 4 * len(groups))
+
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         pages = sum(8 + 4 * (gap.last - gap.first + 1) for each in removals for gap in each.gaps)
         return await self._open_writer().run(lambda db: removal.remove(db, removals), pages=lambda: pages)
@@ -507,6 +558,8 @@ class SqliteJournal:
     # ------------------------------------------------------------------------------------------------------- copies
 
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        if table == "gap":
+            return await all_rows(self.gap_tables, after=after[0], limit=limit)
         return await self._read(rows.READ[table], (*after, limit))
 
     async def add_rows(self, table: str, rows_: Sequence[Row]) -> None:

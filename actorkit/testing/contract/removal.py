@@ -6,11 +6,13 @@ import msgspec
 import pytest
 
 from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.listing import DELETED_TYPE, scan_streams
 from actorkit.journal.protocols import (
     Append,
     Appended,
     Conflict,
     Gone,
+    NewEvent,
     Recorded,
     Reminder,
     RunNote,
@@ -98,6 +100,32 @@ class RemovalSpec(StoreSpec):
         ]
         assert [type(result) for result in await store.append(batch)] == [Appended, Appended]
         assert [run.begun_us for run in await store.read_runs("pool", "done", limit=9)] == [102]
+
+    @pytest.mark.asyncio
+    async def test_a_store_that_scans_lists_deleted_streams_only_there(self, store: Store) -> None:
+        await _removing(store)
+        deleted = (NewEvent(DELETED_TYPE, 1, b"\x80"),)
+        await store.append(
+            [
+                *(_origin(0, deletes=True, stream=f"pool/{id}", events=deleted) for id in "abce"),
+                some_append(1, stream="pool/c"),
+                *(outcome_of(n, b"no", key="k", stream=f"pool/{id}") for id, n in zip("bcd", (1, 2, 0), strict=True)),
+            ]
+        )
+        scanned = await scan_streams(store, "pool", after="", limit=9)
+        if not any(each.is_deleted for each in scanned) and "scan_streams" not in vars(type(store)):
+            return
+        assert [each.stream for each in scanned] == [f"pool/{id}" for id in "abcde"]
+        assert [each[1:] for each in scanned] == [
+            (True, False),
+            (True, True),
+            (False, False),
+            (False, True),
+            (True, False),
+        ]
+        assert await scan_streams(store, "pool", after="pool/b", limit=2) == scanned[2:4]
+        assert await store.streams("pool", after="", limit=1) == ["pool/c"]
+        assert await store.streams("pool", after="pool/c", limit=9) == ["pool/d"]
 
     @pytest.mark.asyncio
     async def test_a_conflicting_deletion_deletes_nothing(self, store: Store) -> None:

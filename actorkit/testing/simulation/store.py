@@ -19,6 +19,7 @@ import msgspec
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import SHARDS_DEFAULT
+from actorkit.journal.listing import ScannedStream
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
@@ -511,6 +512,10 @@ class StoreConnection(ForwardingStore):
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
         found: list[bytes | None] = await self._forward("find_keys", list(asked))
+        return found
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        found: list[ScannedStream] = await self._forward("scan_streams", type, after=after, limit=limit)
         return found
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:

@@ -1,0 +1,184 @@
+"""Packs the gaps in the archived part of a log into bitmaps.
+
+Removed runs leave a gap between every two records that stay. Archiving moves those records out of the database, and
+without packing a row for each gap would stay behind. A **page** lists the removed positions of one epoch within a
+window of 8,192 positions, with one bit for each.
+
+A gap only ever moves from a row to a page, and a page only gains bits. A reader that reads the rows first and the pages
+afterwards therefore misses nothing. Release 0.2.0 knows only the rows, so packing is a journal feature.
+
+Positions here are values of ``record.log``, so they include the shard.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+
+from actorkit.errors import ConfigurationError
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.protocols import Row, Store
+from actorkit.journal.removal import Gap
+
+__all__ = [
+    "WINDOW",
+    "GapPage",
+    "GapRow",
+    "GapTables",
+    "all_rows",
+    "gaps_of_page",
+    "pack_gaps",
+    "window_of",
+    "with_packed",
+]
+
+_log = structlog.get_logger("actorkit.journal")
+
+WINDOW: Final = 8_192
+_ROWS_MIN: Final = 32
+"""Fewer rows take less space than a page."""
+_PAGES_AT_ONCE: Final = 8
+_ONES: Final = re.compile("1+")
+
+
+class GapRow(NamedTuple):
+    """A row of the table ``gap``."""
+
+    last: int
+    first: int
+    epoch: int
+
+
+class GapPage(NamedTuple):
+    """A row of the table ``gap_page``. Bit ``n`` of the little-endian ``bits`` is set if ``first + n`` is removed."""
+
+    first: int
+    epoch: int
+    bits: bytes
+
+
+class GapTables(Protocol):
+    """The two tables in one database engine."""
+
+    async def packs_by_default(self) -> bool:
+        """True if the journal was created by a release that reads pages, so that nobody can roll back to another."""
+        ...
+
+    async def rows(self, *, after: int, limit: int) -> list[GapRow]:
+        """The rows that end after a position, ascending."""
+        ...
+
+    async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
+        """Up to ``limit`` pages for each range, ascending, whose ``first`` lies between its two ends, inclusive."""
+        ...
+
+    async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
+        """Stores a page in place of these rows and pages, unless one of them has changed. Returns whether it did."""
+        ...
+
+
+def window_of(position: int) -> int:
+    """The first position of the window that a position lies in."""
+    return position - position % WINDOW
+
+
+def gaps_of_page(page: GapPage, after: int = -1, until: int | None = None) -> Iterator[GapRow]:
+    """The page's gaps that overlap the positions after ``after`` up to ``until``, ascending."""
+    text = f"{int.from_bytes(page.bits, 'little'):b}"[::-1]
+    start = max(after + 1 - page.first, 0)
+    if text[start : start + 1] == "1":
+        start = text.rfind("0", 0, start) + 1
+    for ones in _ONES.finditer(text, start):
+        if until is not None and page.first + ones.start() > until:
+            return
+        yield GapRow(page.first + ones.end() - 1, page.first + ones.start(), page.epoch)
+
+
+def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
+    """One page for rows and pages of the same window and epoch."""
+    first, bits = min(each.first for each in (*rows, *pages)), 0
+    for row in rows:
+        bits |= ((1 << row.last - row.first + 1) - 1) << row.first - first
+    for page in pages:
+        bits |= int.from_bytes(page.bits, "little") << page.first - first
+    return GapPage(first, rows[0].epoch, bits.to_bytes((bits.bit_length() + 7) // 8, "little"))
+
+
+async def with_packed(tables: GapTables, found: list[Gap], ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+    """Completes the rows that were just read for ``RemovalStore.read_gaps`` with the packed gaps."""
+    wanted = log_ranges(ranges)
+    pages = await tables.pages([(window_of(after + 1), until) for after, until in wanted], limit=POSITION_MASK)
+    by_shard = {after >> POSITION_BITS: (after, until) for after, until in wanted}
+    packed = [
+        Gap(first >> POSITION_BITS, first & POSITION_MASK, last & POSITION_MASK, epoch)
+        for page in pages
+        for last, first, epoch in gaps_of_page(page, *by_shard[page.first >> POSITION_BITS])
+    ]
+    return _merged([*found, *packed]) if packed else found
+
+
+def _merged(gaps: Iterable[Gap]) -> list[Gap]:
+    """A gap that was packed between the two reads is in both."""
+    merged: list[Gap] = []
+    for gap in sorted(gaps):
+        if merged and (merged[-1].shard, merged[-1].epoch) == (gap.shard, gap.epoch) and gap[1] <= merged[-1].last + 1:
+            merged[-1] = merged[-1]._replace(last=max(gap.last, merged[-1].last))
+        else:
+            merged.append(gap)
+    return merged
+
+
+async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
+    """The gaps that end after a position, as if none was packed. That is how a copy takes them."""
+    rows, packed, start = await tables.rows(after=after, limit=limit), list[GapRow](), window_of(after)
+    while len(packed) < limit and (pages := await tables.pages([(start, 1 << 62)], limit=_PAGES_AT_ONCE)):
+        packed += (gap for page in pages for gap in gaps_of_page(page, after))
+        start = pages[-1].first + 1
+    return [tuple(row) for row in sorted({*rows, *packed})[:limit]]
+
+
+async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: bool = False) -> int:
+    """Packs the gaps up to these positions, by shard. Returns the number of rows that pages have replaced.
+
+    Nodes may run meanwhile. The first page locks release 0.2.0 out of the journal. So a journal that an earlier
+    release has created is left alone until a call with ``turn_on``, which raises ``ConfigurationError`` while one of
+    that release's nodes is running.
+    """
+    tables: GapTables | None = getattr(store, "gap_tables", None)
+    if tables is None:
+        return 0
+    if turn_on:
+        await store.use_feature("packing")
+    features = await store.features()
+    if features.isdisjoint({"deletion", "retention"}) or not ("packing" in features or await tables.packs_by_default()):
+        return 0
+    count = 0
+    try:
+        for after, until in log_ranges({shard: (0, last) for shard, last in boundaries.items()}):
+            count += await _pack_range(store, tables, after, until)
+    except ConfigurationError as error:
+        _log.warning("journal.feature_unavailable", feature="packing", why=str(error))
+    return count
+
+
+async def _pack_range(store: Store, tables: GapTables, after: int, until: int) -> int:
+    count = 0
+    while (following := await tables.rows(after=after, limit=1)) and following[0].last <= until:
+        start = window_of(following[0].last)
+        end = min(start + WINDOW - 1, until)
+        by_epoch: dict[int, list[GapRow]] = {}
+        for row in await tables.rows(after=after, limit=end - following[0].last + 1):
+            if start <= row.first and row.last <= end:
+                by_epoch.setdefault(row.epoch, []).append(row)
+        pages = await tables.pages([(start, start + WINDOW - 1)], limit=WINDOW)
+        for epoch, rows in by_epoch.items():
+            old = [page for page in pages if page.epoch == epoch]
+            if old or len(rows) >= _ROWS_MIN:
+                await store.use_feature("packing")
+                # If retention has changed one of the rows, the next call packs them.
+                count += len(rows) * await tables.replace(rows, old, _page_of(rows, old))
+        after = end
+    return count

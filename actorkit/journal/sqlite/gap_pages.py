@@ -1,0 +1,67 @@
+"""Packed gaps in SQLite. See ``actorkit.journal.packed_gaps``."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import starmap
+from typing import Any, Final
+
+from actorkit.journal.packed_gaps import WINDOW, GapPage, GapRow, gaps_of_page, window_of
+from actorkit.journal.sqlite.statements import look_up
+from actorkit.journal.sqlite.writer import SqliteWriter
+
+__all__ = ["SqliteGapTables", "overlaps_page"]
+
+_PAGES: Final = """
+    WITH wanted(n, low, high) AS (VALUES {wanted})
+    SELECT first, epoch, bits FROM wanted CROSS JOIN gap_page
+        ON first IN (SELECT first FROM gap_page WHERE first BETWEEN low AND high ORDER BY first LIMIT ?)
+    ORDER BY first"""
+
+
+class SqliteGapTables:
+    """The ``GapTables`` on a store's reader and writer."""
+
+    def __init__(
+        self, read: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]], writer: Callable[[], SqliteWriter]
+    ) -> None:
+        self._read = read
+        self._writer = writer
+
+    async def packs_by_default(self) -> bool:
+        return bool(await self._read("SELECT 1 FROM meta WHERE name = 'packs_gaps'", ()))
+
+    async def rows(self, *, after: int, limit: int) -> list[GapRow]:
+        statement = "SELECT last, first, epoch FROM gap WHERE last > ? ORDER BY last LIMIT ?"
+        return list(starmap(GapRow, await self._read(statement, (after, limit))))
+
+    async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
+        pages: list[GapPage] = []
+        for _, statement, parameters in look_up(_PAGES, ranges):
+            pages += starmap(GapPage, await self._read(statement, (*parameters, limit)))
+        return pages
+
+    async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
+        def replace(db: sqlite3.Connection) -> bool:
+            ends = rows[0].last, rows[-1].last
+            stored = db.execute("SELECT last, first, epoch FROM gap WHERE last BETWEEN ? AND ?", ends).fetchall()
+            pages = _pages_in(db, page.first, page.first + WINDOW)
+            if not set(stored).issuperset(rows) or not set(pages).issuperset(old):
+                return False
+            db.executemany("DELETE FROM gap WHERE last = ?", [(row.last,) for row in rows])
+            db.executemany("DELETE FROM gap_page WHERE first = ?", [(each.first,) for each in old])
+            db.execute("INSERT INTO gap_page VALUES (?, ?, ?)", page)
+            return True
+
+        return await self._writer().run(replace, pages=lambda: 8 + len(rows) // 50)
+
+
+def overlaps_page(db: sqlite3.Connection, first: int, last: int) -> bool:
+    """True if one of these positions lies in a packed gap."""
+    return any(any(gaps_of_page(page, first - 1, last)) for page in _pages_in(db, window_of(first), last))
+
+
+def _pages_in(db: sqlite3.Connection, low: int, high: int) -> list[GapPage]:
+    statement = "SELECT first, epoch, bits FROM gap_page WHERE first BETWEEN ? AND ?"
+    return list(starmap(GapPage, db.execute(statement, (low, high))))
