@@ -117,7 +117,7 @@ class _Builder:
     def __init__(self, link: Callable[[Path, int], str] | None, chars: int) -> None:
         self._link = link
         self._chars = chars
-        """What is left for texts and links. After that, texts are short and have no links."""
+        """What is left for keys, texts and links. After that, texts are short, and a tree without links ends."""
 
     def _more(self, path: Path, offset: int) -> str:
         if self._link is None or sum(len(str(part)) for part in path) > _LINK_MAX_CHARS or (path and self._chars <= 0):
@@ -129,6 +129,7 @@ class _Builder:
     def node(self, value: Any, path: Path, changed: list[Path], offset: int, budget: int) -> Node:
         """``changed`` is relative to this node, and ``budget`` is the number of descendants that it may have."""
         key, inside = shortened(str(path[-1]), _KEY_MAX_CHARS) if path else "", members(value)
+        self._chars -= len(key)
         if inside is None:
             return self._leaf(key, value if type(value) is str else plain(value), path, bool(changed))
         size, is_map = len(inside), isinstance(inside, dict)
@@ -148,7 +149,10 @@ class _Builder:
         share = max(budget - len(shown), 0) // max(nested, 1)
         for name, child in shown.items():
             below = [each[1:] for each in changed if each and each[0] == name]
-            node.children.append(self.node(child, (*path, name), below, 0, max(share, _CHILDREN_MAX * bool(below))))
+            if self._chars <= 0 and self._link is None and not below:
+                end -= 1
+            else:
+                node.children.append(self.node(child, (*path, name), below, 0, max(share, _CHILDREN_MAX * bool(below))))
         node.hidden = max(size - end, 0)
         if not node.hidden and 0 < size <= _OPEN_MAX_CHILDREN and not any(each.children for each in node.children):
             parts = (f"{each.key or brief('')}: {each.text}" if is_map else each.text for each in node.children)
