@@ -33,10 +33,13 @@ class _NotCompared(click.ClickException):
     "modules",
     metavar="MODULE",
     multiple=True,
-    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names.",
+    help="A module with entity classes or workflows. May be repeated. By default, those that the journal names and "
+    "that lie in the revision.",
 )
 @click.option("--type", "types", metavar="NAME", multiple=True, help="Compare only this entity type or workflow.")
-@click.option("--ignore", metavar="NAME", multiple=True, help="Leave out a type, or a state's field as in Pool.held.")
+@click.option(
+    "--ignore", metavar="NAME", multiple=True, help="Leave out a type, a field as in Pool.held, or one id as in Pool/a."
+)
 @click.option(
     "--limit", type=click.IntRange(0), default=50, show_default=True, help="How many entities and runs to explain."
 )

@@ -80,7 +80,7 @@ class Report(msgspec.Struct):
 
 
 class Comparison:
-    """One run of ``actorkit diff``. ``ignored`` holds types and ``Type.field`` names."""
+    """One run of ``actorkit diff``. ``ignored`` holds types, and names such as ``Type.field`` and ``Type/id``."""
 
     def __init__(
         self,
@@ -108,10 +108,13 @@ class Comparison:
         streams, open_runs = await self._browser.count_streams(), dict[str, int]()
         for (workflow, phase), count in (await self._store.count_runs()).items():
             open_runs[workflow] = open_runs.get(workflow, 0) + (count if phase in _OPEN else 0)
-        if unknown := self._types - streams.keys():
+        gone = {form.type for form in (await self._store.read_forms()).forms} - streams.keys()
+        if unknown := self._types - streams.keys() - gone:
             raise ConfigurationError(f"The journal has no type {min(unknown)!r}. It has: {', '.join(sorted(streams))}.")
         types = sorted((self._types or streams.keys()) - self._ignored - {*old.built_in})
-        types = [type for type in types if open_runs.get(type) != 0]
+        if emptied := sorted(gone.intersection(self._types or gone) - self._ignored - {*old.built_in}):
+            report.notes.append(f"Not compared, since deletion or retention has left none: {', '.join(emptied)}.")
+        types = [type for type in types if type not in gone and open_runs.get(type) != 0]
         if lacking := [type for type in types if type not in (*old.entities, *old.workflows)]:
             absent = f" It has no module {', '.join(old.not_imported)}." if old.not_imported else ""
             raise ConfigurationError(
@@ -136,7 +139,7 @@ class Comparison:
         return report
 
     async def _compare_entities(self, type: str, total: int) -> None:
-        report, done, unreadable = self._report, 0, 0
+        report, done, unreadable, first_error = self._report, 0, 0, ""
         old, new = self._before.code.entities[type], self._after.code.entities[type]
         fields = [name for name in old if name in new and f"{type}.{name}" not in self._ignored]
         if one_sided := sorted({*old} ^ {*new}):
@@ -146,17 +149,22 @@ class Comparison:
         async for batch in self._batches(type):
             folded = await self._fold(type, fields, {stream: [version] for stream, version in batch.items()})
             for (stream, version), (one,), (other,) in zip(batch.items(), *folded, strict=True):
-                unreadable += bool(one.error) and not _differ(one, other)
                 if _differ(one, other):
                     report.entities_differing += 1
                     if len(report.entities) < self._limit:
                         report.entities.append(await self._explain(type, fields, stream, version, one, other))
-            report.entities_compared += len(batch)
-            report.events_compared += sum(batch.values())
+                elif one.error:
+                    unreadable, first_error = unreadable + 1, first_error or f"{stream}: {other.error}"
+                    continue
+                report.entities_compared += 1
+                report.events_compared += version
             done += len(batch)
             self._progress(type, done, max(done, total))
         if unreadable:
-            report.notes.append(f"Neither revision can replay {unreadable:,} of the {type} entities.")
+            report.problems.append(
+                f"Neither revision can replay {unreadable:,} of the {type} entities, so they were not compared. Fix "
+                f"the error, or pass --ignore {type}/ID for each. The first is {first_error}"
+            )
 
     async def _batches(self, type: str) -> AsyncIterator[dict[str, int]]:
         """Yields the entities of a type with their versions."""
@@ -164,7 +172,8 @@ class Comparison:
         while rows := await self._browser.find_streams(type, containing="", after=after, limit=_BATCH_STREAMS):
             after, batch, events = rows[-1].stream, dict[str, int](), 0
             for row in rows:
-                batch[row.stream], events = row.sequence, events + row.sequence
+                if row.stream not in self._ignored:
+                    batch[row.stream], events = row.sequence, events + row.sequence
                 if events >= _BATCH_EVENTS or row is rows[-1]:
                     yield batch
                     batch, events = {}, 0
@@ -206,7 +215,7 @@ class Comparison:
         while entries := await self._browser.newest_runs(search, limit=_BATCH_STREAMS):
             search = search._replace(before=(entries[-1].begun_us, entries[-1].stream))
             runs: dict[str, Situation] = {}
-            for entry in entries:
+            for entry in (each for each in entries if each.stream not in self._ignored):
                 found = await recover(self._store, entity_type_of(RunHistory), entry.stream, page_events=_PAGE_EVENTS)
                 # A run without a phase has been removed since it was listed.
                 if found.state.phase and not (situation := situation_of(found.state, found.sequence)).is_over:
@@ -223,7 +232,10 @@ class Comparison:
             done += len(entries)
             self._progress(workflow, done, max(done, total))
         if held_already:
-            report.notes.append(f"Both revisions hold {held_already:,} of the {workflow} runs.")
+            report.notes.append(
+                f"Both revisions hold {held_already:,} of the {workflow} runs, so the rest of their histories was not "
+                "compared."
+            )
 
 
 def _differ(one: Folded, other: Folded) -> bool:

@@ -19,6 +19,7 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from actorkit import logs
+from actorkit._util.importing import OutsideProject, import_from_project
 from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
@@ -95,9 +96,15 @@ def _import(request: Load, modules: list[str]) -> list[str]:
     editable = filter(is_in_working_tree, [Path(each).resolve() for each in sys.path])
     sys.path[:0] = [*request.path, *(str(request.root / each.relative_to(request.checkout)) for each in editable)]
     lacking: list[str] = []
+    project = [Path(each) for each in (request.root, request.checkout) if each]
     for name in modules:
         try:
-            import_module(name)
+            if request.modules:
+                import_module(name)
+            elif not name.startswith("actorkit."):  # The built-in types need no import.
+                import_from_project(name, project)
+        except OutsideProject:
+            lacking.append(name)
         except (Exception, SystemExit) as error:
             if not isinstance(error, ModuleNotFoundError) or not f"{name}.".startswith(f"{error.name}."):
                 raise ConfigurationError(f"Importing {name} fails with {error!r}.") from error

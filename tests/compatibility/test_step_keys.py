@@ -1,0 +1,110 @@
+"""Release 0.2.0 and this one give an open step the same key, whichever of them began its run."""
+
+import asyncio
+import json
+import sys
+
+import pytest
+
+from tests.compatibility.history import unpack_release
+from tests.compatibility.test_features import old
+from tests.docs.pages import PROJECT
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import asyncio, json, sys
+from datetime import timedelta
+from actorkit import ActorSystem, Run, step, step_key, workflow
+from actorkit.clock import SystemClock
+
+url, keep, action, *ids = sys.argv[1].split()
+KEYS = {}
+
+class Clock(SystemClock):
+    ahead_us = 0
+
+    def wall_us(self):
+        return super().wall_us() + self.ahead_us
+
+@step
+async def charge(id: str) -> None:
+    KEYS[id] = step_key()
+    if action == "begin":
+        raise OSError("the bank is away")
+
+@workflow(keep=timedelta(days=1) if keep == "keep" else None)
+async def pay(run: Run, loops: int) -> None:
+    if loops:
+        run.again(pay, loops - 1)
+    await charge(run.id)
+
+async def main():
+    clock = Clock()
+    async with ActorSystem(url, shards=8, clock=clock) as system:
+        await system.served()
+        if action == "serve":
+            print("ready", flush=True)
+            ids.extend((await asyncio.to_thread(sys.stdin.read)).split())
+        for number in range(0 if ids else 1000):
+            # Beside another node, runs begin until one of them is in a shard of this one.
+            if not KEYS:
+                await system.get(pay, f"loop-{number}").start(1)
+                await asyncio.sleep(0.1)
+        for id in ids:
+            run = system.get(pay, id)
+            await (run.start if action == "begin" else run)(int(id.startswith("loop")))
+            while action != "remove" and id not in KEYS:
+                await asyncio.sleep(0.01)
+        if action == "remove":
+            clock.ahead_us = 2 * 86_400 * 10**6
+            await system.retention.sweep()
+            assert [(await system.get(pay, id).status()).phase for id in ids] == [""] * len(ids)
+    print(json.dumps(KEYS))
+
+asyncio.run(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    return unpack_release("e6edec2", tmp_path_factory.mktemp("e6edec2"))
+
+
+async def keys(release, url, words):
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-B", "-c", PROGRAM, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
+    )
+    try:
+        async with asyncio.timeout(120):
+            out, err = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    assert process.returncode == 0, err.decode()
+    return json.loads(out.splitlines()[-1])
+
+
+async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(released, tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    removed = await keys(released, url, "forever finish reused")
+    await keys(released, url, "keep remove reused")
+    begun = await keys(released, url, "keep begin once loop")
+    assert await keys(PROJECT, url, "keep finish once loop") == begun
+
+    begun = await keys(PROJECT, url, "keep begin reused new")
+    assert begun["reused"] != removed["reused"]
+    assert await keys(released, url, "keep finish reused new") == begun
+
+
+async def test_a_later_history_that_begins_beside_an_old_node_has_the_keys_of_that_node(released, tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with old(released, PROGRAM, f"{url} keep serve") as node:
+        assert node.ready, node.said
+        begun = await keys(PROJECT, url, "keep begin")
+        assert begun
+        async with asyncio.timeout(120):
+            out, _ = await node.communicate(" ".join(begun).encode())
+    finished = json.loads(out.splitlines()[-1])
+    assert {id: finished[id] for id in begun} == begun
