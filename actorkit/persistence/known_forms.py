@@ -12,7 +12,7 @@ pending messages and reminders. For that check, a change of commands alone makes
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from math import inf
 from typing import Final, TypeAlias
@@ -30,6 +30,8 @@ _SENT: Final = 0
 """The version of forms that are no event's, but those of a method; events begin with 1."""
 MODULE: Final = "."
 """Stands for a method's name where the form names the module of the class, for tools that look at entities later."""
+_RUN_BEGAN: Final = "Began"
+"""The first event of every run, which marks a stored type as a workflow."""
 
 Problem: TypeAlias = tuple[str, str]
 """A mismatch, and what to do about it."""
@@ -148,7 +150,9 @@ async def read_forms(
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands"; earlier versions of actorkit wrote "events" alone.
     release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
-    problems, newer = _compared(found.forms, declared, inf if release is None else release)
+    retired = await _retired_workflows(store, found.forms, declared)
+    needed = [form for form in found.forms if form.type not in retired]
+    problems, newer = _compared(needed, declared, inf if release is None else release)
     if problems:
         raise EventMismatch(problems)
     entry = f"{digest}:{commands_digest(types)}" if owns else digest
@@ -159,6 +163,12 @@ async def read_forms(
         release = number if release is None else release
     assert release is not None
     return KnownForms(found.forms, release), newer
+
+
+async def _retired_workflows(store: Store, forms: Iterable[EventForm], declared: Container[str]) -> set[str]:
+    """The workflows that the program lacks and needs no code for, because retention has removed all their runs."""
+    lacking = sorted({form.type for form in forms if form.event == _RUN_BEGAN and form.type not in declared})
+    return {type for type in lacking if not await store.streams(type, after="", limit=1)}
 
 
 def _declared(entity_type: EntityType, release: int) -> list[EventForm]:
