@@ -34,10 +34,11 @@ COMPARE_ARGS ?=
 SEEDS ?= 2000
 SIMULATE_ARGS ?=
 MINUTES ?= 10
+SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_main.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
-LONG := test-seeds nemesis test-newest test-lowest coverage
+LONG := test-seeds test-system nemesis test-newest test-lowest coverage
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
@@ -55,8 +56,9 @@ help:
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
 	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
 	@echo 'make budgets      store these costs as the budgets that the tests enforce'
-	@echo 'make test-long    run the next five targets'
+	@echo 'make test-long    run the next six targets'
 	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
+	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
 	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
 	@echo 'make test-newest  run the fast and slow tests with the newest dependency versions'
 	@echo 'make test-lowest  run the fast and slow tests with the lowest versions that pyproject.toml allows'
@@ -129,6 +131,10 @@ test-long:
 test-seeds: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m 'long or randomized' \
 		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+
+test-system: $(VENV)/.ready-to-develop
+	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long tests/system \
+		--sim-seed=$(SEED) $(PYTEST_ARGS)
 
 # Each starts from a new environment with the locked versions, and then changes them.
 test-newest: VERSIONS = --upgrade --upgrade-strategy eager -e '.[dev]'
