@@ -15,7 +15,7 @@ from actorkit import logs
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
-from actorkit.errors import ActorkitError, JournalUnavailable
+from actorkit.errors import ActorkitError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
 
@@ -408,7 +408,7 @@ def verify(
             try:
                 with progress_shown() as progress:
                     compared, left_out, wrong = await verify_table(store, engine, declared, progress, delay_max_s=delay)
-            except (JournalUnavailable, SQLAlchemyError, OSError) as error:
+            except (JournalError, SQLAlchemyError, OSError) as error:
                 if every is None:
                     raise
                 why = str(error).partition("\n")[0]

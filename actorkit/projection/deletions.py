@@ -6,16 +6,20 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import sqlalchemy as sa
+import structlog
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.origins import Deleted
 from actorkit.projection.columns import is_text
-from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING
+from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, is_passing
 from actorkit.projection.names import versioned_name
 from actorkit.projection.outputs import Output
 
 __all__ = ["forget_deleted"]
+
+_log = structlog.get_logger("actorkit.projection")
 
 _DELETED: Final = Deleted.event_name
 
@@ -42,7 +46,15 @@ async def forget_deleted(db: AsyncConnection, output: Output, records: list[Reco
     others = sa.select(STATE).where(STATE.c.name == output.name, STATE.c.version != output.version)
     for state in (await db.execute(others)).all():
         if state.tables == [output.name] and KEEPS_ROWS not in state.events:
-            await _delete_in_version(db, state, deletions)
+            try:
+                async with db.begin_nested():
+                    await _delete_in_version(db, state, deletions)
+            except DBAPIError as error:
+                if is_passing(error):
+                    raise
+                # A missing privilege or a constraint of the user's must not stall the running version.
+                why = f"{error.orig}. Run `actorkit projection drop {state.name} --version {state.version}`"
+                _log.error("projection.rows_remain", projection=state.name, version=state.version, why=why)
     return [
         each for each in records if each.stream not in deletions or each.position >= deletions[each.stream].position
     ]

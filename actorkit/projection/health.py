@@ -11,7 +11,7 @@ import sqlalchemy as sa
 import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.identity import is_journal, journal_id
 from actorkit.journal.protocols import Store
 from actorkit.projection.gauges import Gauges
@@ -22,7 +22,7 @@ from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, has_consumed_from, heads_of
 from actorkit.projection.views import SwitchFailed, show
 
-__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "broken_problem", "journal_problem", "stored_problem"]
+__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "first_line", "journal_problem", "stored_problem"]
 
 _log = structlog.get_logger("actorkit.projection")
 _CHECKED_AT_ONCE: Final = 16
@@ -79,6 +79,11 @@ async def stored_problem(store: Store, engine: AsyncEngine, name: str, version: 
 def broken_problem(broken: BrokenLog, name: str, version: int, has_tables: bool) -> str:
     remedy = "Restore the journal from a backup, then run" if broken.reason == "gap" else "Run"
     return f"{broken}. {remedy} {_rebuild(name, version, has_tables)}"
+
+
+def first_line(error: Exception) -> str:
+    """Returns an error's text without a final period. SQLAlchemy's further lines would show the statement's values."""
+    return str(error).partition("\n")[0].rstrip(".") or type(error).__name__
 
 
 def _rebuild(name: str, version: int, has_tables: bool) -> str:
@@ -156,9 +161,14 @@ class Health:
                 self.cursors = await self._progress.cursors(db)
                 self.letters = await self._letters.read(db)
             self.gauges.set_dead_letters(len(self.letters))
-            heads = await heads_of(self._store)
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
-            self.stopped = await self._why_stopped(state, positions, heads, is_thorough)
+            try:
+                heads = await heads_of(self._store)
+                self.stopped = await self._why_stopped(state, positions, heads, is_thorough)
+            except JournalError as error:
+                if state is not None and not (self.stopped or self.blocked or Followed.parse(state.journal).stopped):
+                    await self._store_report(state, WAITS + first_line(error))
+                raise
         except BaseException:
             self.doubt()
             raise
@@ -190,6 +200,8 @@ class Health:
     ) -> Problem | None:
         if state is None:
             return Problem("dropped", "it was dropped. Restart the program to create it again")
+        if getattr(self._store, "is_replaced", False):
+            return Problem("other_journal", "a restore has replaced the journal's file. Restart this process")
         problem = journal_problem(state, positions, self._store, heads)
         if problem and problem.reason == "other_journal" and await has_consumed_from(self._store, self.cursors, heads):
             # A copy that release 0.2.0 has made lacks the identity of its source.
@@ -256,14 +268,19 @@ class Health:
         if problem is not None and (problem != self._logged or now_s >= self._log_again_s):
             _log.error("projection.stopped", projection=name, reason=problem.reason, why=problem.text)
             self._log_again_s = now_s + _REPEAT_S
-        self._logged, text = problem, (self.waits_for and WAITS + self.waits_for) if problem is None else problem.text
-        reported, self._reported = self._reported, text
-        if state is not None and state.problem != text:
-            if not text and not reported and state.problem.startswith(WAITS):
-                # Another process is waiting. It may have ended since, and otherwise it writes its report again.
-                if now_s < self._clear_again_s:
-                    return
-                self._clear_again_s = now_s + _REPEAT_S
-            unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
-            async with self._progress.writing() as db:
-                await db.execute(unchanged.values(problem=await storable(db, text)))
+        self._logged = problem
+        if state is not None:
+            await self._store_report(state, problem.text if problem else self.waits_for and WAITS + self.waits_for)
+
+    async def _store_report(self, state: sa.Row[Any], text: str) -> None:
+        reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()
+        if state.problem == text:
+            return
+        if not text and not reported and state.problem.startswith(WAITS):
+            # Another process is waiting. It may have ended since, and otherwise it writes its report again.
+            if now_s < self._clear_again_s:
+                return
+            self._clear_again_s = now_s + _REPEAT_S
+        unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
+        async with self._progress.writing() as db:
+            await db.execute(unchanged.values(problem=await storable(db, text)))

@@ -25,7 +25,7 @@ from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import stamp_of
 from actorkit.projection.cursors import digest_of
 from actorkit.projection.deletions import forget_deleted
-from actorkit.projection.health import WAITS, Health, ProjectionStopped
+from actorkit.projection.health import WAITS, Health, ProjectionStopped, first_line
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.progress import Progress, covers
@@ -116,7 +116,7 @@ class Projector:
                     raise
                 _log.exception("projection.failed", projection=self._output.name)
             except (SQLAlchemyError, JournalError, OSError) as error:
-                _log.warning("projection.waits", projection=self._output.name, why=_first_line(error))
+                _log.warning("projection.waits", projection=self._output.name, why=first_line(error))
             except Exception:  # noqa: BLE001 - logged with its traceback
                 _log.exception("projection.failed", projection=self._output.name)
             self._is_stale = True
@@ -156,7 +156,7 @@ class Projector:
             if has_more:
                 return
         except (SQLAlchemyError, JournalError, OSError) as error:
-            self.health.waits_for = _first_line(error).rstrip(".")
+            self.health.waits_for = first_line(error)
             raise
         except BrokenLog as broken:
             self._is_stale = True
@@ -171,6 +171,8 @@ class Projector:
         if self.health.blocked or (mark == self._mark and not self._is_stale):
             return False
         shards = self._shards()
+        # Another node has moved the cursor of a shard that was away.
+        self._is_stale |= not self._own.issuperset(shards)
         self._own = set(shards)
         if self._is_stale or any(shard not in self._cursors for shard in shards):
             self._is_stale = False
@@ -347,10 +349,6 @@ class Projector:
         return any(
             shard in self._own and cursors.get(shard, Cursor(0)).position < head for shard, head in heads.items()
         )
-
-
-def _first_line(error: Exception) -> str:
-    return str(error).partition("\n")[0] or type(error).__name__
 
 
 def _records(pages: Sequence[Page]) -> Iterator[Recorded]:

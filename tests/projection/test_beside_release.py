@@ -1,4 +1,4 @@
-"""A process of release 7f5fd7a projects the same table before, during and after the upgrade."""
+"""A process of an earlier release projects the same table before, during and after the upgrade."""
 
 import asyncio
 import os
@@ -48,9 +48,10 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url):
+@pytest.mark.parametrize("commit", ["7f5fd7a", "e6edec2"])
+async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url, commit):
     journal, items = f"sqlite:///{tmp_path}/j.db", table(indexes=["n"], status=(Literal["open", "paid"], "paid"))
-    release, pipe = unpack_release("7f5fd7a", tmp_path), asyncio.subprocess.PIPE
+    release, pipe = unpack_release(commit, tmp_path), asyncio.subprocess.PIPE
     options = {"cwd": release, "env": {**os.environ, "PYTHONPATH": str(release)}, "stdin": pipe, "stdout": pipe}
     async with ActorSystem(journal, shards=2) as system:
         old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD, journal, url, **options)

@@ -1,0 +1,154 @@
+"""A deleted entity leaves the old versions of a table and the dead letters too. A rollback gives right rows."""
+
+from datetime import timedelta
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
+from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
+from actorkit.projection.verifying import verify_table
+from actorkit.queries.projections import dead_letters, resolve_dead_letters
+from tests.projection.conftest import until
+from tests.projection.test_troubles import ask
+from tests.retention.kit import MovableClock, Notebook, Noted
+
+ONE_BY_ONE = ProjectionSettings(events_max=1)
+
+
+class First(Table, name="notes", version=1):
+    notebook: str = key()
+    count: int = 0
+
+    @on(Noted)
+    def noted(self, event: Noted) -> None:
+        if event.text == "bad" or (event.text == "second" and not self.count):
+            raise ValueError(event.text)
+        self.count += 1
+
+
+class Second(Table, name="notes", version=2):
+    id: str = key()
+    version: int = key(int)
+
+    @on(Noted)
+    def noted(self, event: Noted) -> None: ...
+
+
+class Keeping(Table, name="notes", version=3):
+    id: str = key()
+
+    @on(Noted, Deleted)
+    def seen(self, event: Noted | Deleted) -> None: ...
+
+
+@pytest.fixture
+async def system():
+    async with ActorSystem("memory://", shards=2, entities=[Notebook]) as system:
+        yield system
+
+
+async def run(system, url, declared, *queries):
+    async with Projections(system, url, [declared], settings=ONE_BY_ONE) as tables:
+        await tables.caught_up(declared)
+        assert (await verify_table(system.store, tables.engine, declared, lambda *_: None))[2] == []
+        return [sorted(await ask(tables, f"SELECT {each}")) for each in queries]
+
+
+async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_past_the_deletion(system, url):
+    ann, bob, eve, kim = (system.get(Notebook, id) for id in ("ann", "bob", "eve", "kim"))
+    await bob.note("first")
+    await bob.close(then="again")
+    await ann.note("first")
+    await eve.note("bad")
+    await kim.note("first")
+    await run(system, url, First)
+    await run(system, url, Keeping)
+    await ann.note("second")
+    await ann.close()
+    await eve.close()
+    queries = "* FROM notes_1", "id FROM notes_3", "id FROM actorkit_dead_letter"
+    expected = [[("bob", 1), ("kim", 1)], [("ann",), ("bob",), ("eve",), ("kim",)], []]
+    assert await run(system, url, Second, *queries) == expected
+    # After a rollback, version 1 fails on ann's missing row, until it reaches the deletion.
+    await kim.close()
+    expected[0].pop()
+    assert await run(system, url, First, *queries, "id FROM notes_2") == [*expected, [("bob",)]]
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+async def test_a_dead_letter_neither_blocks_nor_outlives_a_deletion(system, url, is_dropped):
+    ann = system.get(Notebook, "ann")
+    await ann.note("first")
+    await ann.note("bad")
+    async with Projections(system, url, [First]) as tables:
+        await tables.caught_up(First)
+        if is_dropped:
+            assert await resolve_dead_letters(tables.engine, None, "drop") == 1
+            assert await tables.problem(First, deadline_s=30) == ""
+    await ann.close(then="again")
+    assert await run(system, url, First, "* FROM notes", "id FROM actorkit_dead_letter") == [[("ann", 1)], []]
+
+
+async def test_a_sink_keeps_an_undelivered_event_of_a_deleted_entity_until_it_is_dropped(system, url):
+    class Hook(AtLeastOnce, name="deletions_hook", everything=True):
+        @on(Noted)
+        async def noted(self, event: Noted) -> None:
+            raise ConnectionError
+
+    await system.get(Notebook, "ann").note("first")
+    await system.get(Notebook, "ann").close()
+    async with Projections(system, url, [hook := Hook()]) as sinks:
+        await sinks.caught_up(hook)
+        assert await resolve_dead_letters(sinks.engine, None, "drop") == 1
+
+        async def is_gone():
+            return not await dead_letters(sinks.engine)
+
+        await until(is_gone)
+
+
+class Jotted(Event, name="deletions.jotted"): ...
+
+
+class Blank(State):
+    @applies(Jotted)
+    def jotted(self, event: Jotted) -> None: ...
+
+
+class Slip(PersistentActor[Blank, Jotted], name="deletions.slip", keep_deleted=timedelta(days=1)):
+    @command
+    def jot(self) -> None:
+        self.emit(Jotted())
+
+    @command
+    def close(self) -> None:
+        self.delete()
+
+
+async def test_a_sink_reports_events_that_retention_has_removed_before_they_were_delivered(tmp_path):
+    class Hook(AtLeastOnce, name="deletions_slips", everything=True):
+        @on(Jotted)
+        async def jotted(self, event: Jotted) -> None:
+            raise ConnectionError
+
+    clock, url, hook = MovableClock(), f"sqlite:///{tmp_path}/reports.db", Hook()
+    clock.skip(days=-3)
+    async with ActorSystem("memory://", shards=1, entities=[Slip], clock=clock) as system:
+        await system.get(Slip, "a").jot()
+        async with Projections(system, url, [hook]) as sinks:
+            await sinks.caught_up(hook)
+        await system.get(Slip, "a").close()
+        clock.skip(days=3)
+        await system.retention.sweep()
+        assert [each.sequence for each in await system.store.read_stream("deletions.slip/a", after=0, limit=9)] == [2]
+
+        async def are_both_reported():
+            levels = {each["log_level"] for each in logs if each["event"] == "projection.events_removed"}
+            return levels == {"warning", "error"}
+
+        with capture_logs() as logs:
+            async with Projections(system, url, [hook]) as sinks:
+                await until(are_both_reported)
+                await sinks.caught_up(hook)
+                assert await sinks.problem(hook, deadline_s=30) == ""
