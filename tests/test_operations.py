@@ -21,9 +21,10 @@ OPTIONS = {option for param in cli.commands["node"].params for option in param.o
 
 def test_the_nodes_of_the_manifests_are_started_with_options_that_exist() -> None:
     variables = {f"ACTORKIT_{option.lstrip('-').upper().replace('-', '_')}" for option in OPTIONS}
+    variables.add("ACTORKIT_OPERATIONS_ACCESS")  # ActorSystem reads it; tests/alerts/test_deploy.py shows the effect
     [deployment] = [each for each in MANIFEST if each["kind"] == "Deployment"]
     [container] = deployment["spec"]["template"]["spec"]["containers"]
-    nodes = [service for name, service in COMPOSE["services"].items() if name != "postgres"]
+    nodes = [service for service in COMPOSE["services"].values() if "hostname" in service]
     assert len(nodes) == deployment["spec"]["replicas"] == 3
     for used in ({entry["name"] for entry in container["env"]}, *(set(node["environment"]) for node in nodes)):
         assert {"ACTORKIT_JOURNAL"} <= used <= variables
@@ -33,7 +34,8 @@ def test_the_manifest_has_what_nodes_need() -> None:
     by_kind = {each["kind"]: each["spec"] for each in MANIFEST}
     assert by_kind.keys() == {"Service", "Deployment", "PodDisruptionBudget"}
     labels = by_kind["Deployment"]["template"]["metadata"]["labels"]
-    assert labels == by_kind["Service"]["selector"] == by_kind["PodDisruptionBudget"]["selector"]["matchLabels"]
+    assert [each["spec"]["selector"] for each in MANIFEST if each["kind"] == "Service"] == [labels, labels]
+    assert labels == by_kind["PodDisruptionBudget"]["selector"]["matchLabels"]
     template = by_kind["Deployment"]["template"]["spec"]
     [container] = template["containers"]
     assert container["readinessProbe"]["httpGet"]["path"] == "/health/ready"

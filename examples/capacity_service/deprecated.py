@@ -10,13 +10,12 @@ from typing import Any, Final
 import msgspec
 import structlog
 from aiohttp import web
-from prometheus_client import CONTENT_TYPE_LATEST
+from prometheus_client import CONTENT_TYPE_LATEST, REGISTRY, CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from actorkit import ActorSystem
 from actorkit.operations import NodeMetrics, members_of, shards_of
-from actorkit.operations.exposition import exposition
 from actorkit.problems import Problem
 from examples.capacity_service.streams import STREAMS
 from examples.capacity_service.tokens import BearerTokens
@@ -47,10 +46,13 @@ def add_routes(
     app: web.Application, system: ActorSystem, *, operators: BearerTokens | None, leave: Callable[[], None]
 ) -> None:
     """Add ``/metrics`` and ``/cluster/*``. The route that drains the node exists only with ``operators``."""
-    collectors = NodeMetrics(system), _FormerMetrics(app, system)
+    registry = CollectorRegistry()
+    registry.register(NodeMetrics(system))
+    registry.register(_FormerMetrics(app, system))
 
     async def metrics(_: web.Request) -> web.Response:
-        return web.Response(body=exposition(*collectors), headers={"Content-Type": CONTENT_TYPE_LATEST})
+        text = generate_latest(REGISTRY) + generate_latest(registry)
+        return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE_LATEST})
 
     async def members(_: web.Request) -> web.Response:
         return _json(members_of(system.members))
