@@ -12,7 +12,7 @@ from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, print_table, progress_shown, table_of, with_journal
 from actorkit.cli.options import Duration, only_journal_url
 from actorkit.journal import archive as archiving
-from actorkit.journal.archive.archiver import AGE_MIN, archive_of
+from actorkit.journal.archive.archiver import AGE_MIN, KEEP_REPLACED, archive_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.usage import Usage, measure_usage
 from actorkit.workflow.records import Phase
@@ -33,18 +33,47 @@ _TABLES_SHOWN: Final = 6
 @click.option(
     "--older-than", type=Duration(), required=True, help="Move records of this age, such as 90d. It must exceed 26h."
 )
+@click.option(
+    "--keep-replaced",
+    type=Duration(),
+    default=f"{KEEP_REPLACED.days}d",
+    show_default=True,
+    help="How long a file stays after it was replaced by one without removed records. Give the age of your oldest "
+    "backup.",
+)
+@click.option(
+    "--delete-unlisted",
+    is_flag=True,
+    help="Treat segments that the journal does not list as replaced. No other journal may use the location.",
+)
 @click.option("--dry-run", is_flag=True, help="Estimate the number of records, and change nothing.")
 @as_json
-def archive(url: str, to: str | None, older_than: timedelta, dry_run: bool, as_json: bool) -> None:
+def archive(
+    url: str,
+    to: str | None,
+    older_than: timedelta,
+    keep_replaced: timedelta,
+    delete_unlisted: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
     """Move old records to a directory or an S3 bucket.
 
     Nodes may keep running, and read archived records when they need them. If the command is interrupted, run it again.
+
+    The command also rewrites segments that hold records which retention has removed, and later deletes the old files.
     """
 
     async def work(store: Store) -> None:
         with progress_shown() as progress:
             moved = await archiving.archive_journal(
-                store, to=to, older_than=older_than, dry_run=dry_run, progress=progress
+                store,
+                to=to,
+                older_than=older_than,
+                keep_replaced=keep_replaced,
+                delete_unlisted=delete_unlisted,
+                dry_run=dry_run,
+                progress=progress,
             )
         location = printable(moved.location)
         if as_json:
@@ -55,8 +84,23 @@ def archive(url: str, to: str | None, older_than: timedelta, dry_run: bool, as_j
             click.echo(f"Archived {moved.records:,} records ({decimal(moved.size_bytes)}) to {location}.")
         else:
             click.echo("No records to archive.")
+        if not as_json:
+            _print_cleanup(moved.cleanup)
+        for problem in moved.cleanup.problems:
+            click.echo(f"Warning: removed records remain in the archive. {printable(problem)}", err=True)
 
     with_journal(url, work)
+
+
+def _print_cleanup(cleanup: archiving.Cleanup) -> None:
+    if cleanup.replaced_segments:
+        click.echo(f"Replaced {cleanup.replaced_segments:,} segments that held {cleanup.records:,} removed records.")
+    if cleanup.deleted_files:
+        click.echo(f"Deleted {cleanup.deleted_files:,} replaced files.")
+    if cleanup.waiting_files:
+        click.echo(f"{cleanup.waiting_files:,} replaced files stay for older backups. A later run deletes them.")
+    if cleanup.unlisted_files:
+        click.echo(f"{cleanup.unlisted_files:,} files are not listed in this journal, and stay. See --delete-unlisted.")
 
 
 @click.command("move-archive")

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import traceback
 from contextlib import suppress
+from datetime import timedelta
 
 import aiohttp
 import obstore
@@ -16,7 +17,9 @@ from obstore.store import S3Store
 
 from actorkit import ActorSystem
 from actorkit.errors import JournalCorrupt, JournalUnavailable
-from tests.archive.kit import JAR, ArchiveJar, archive, everything, fill_last_year, opened
+from actorkit.ids import shard_of
+from tests.archive.kit import JAR, SHARDS, ArchiveJar, archive, everything, fill_last_year, opened
+from tests.archive.test_cleaning import remove
 from tests.archive.test_command_line import actorkit
 from tests.processes.ports import free_port
 from tests.programs import directory_of
@@ -121,6 +124,17 @@ async def test_archiving_to_s3(endpoint, url, tmp_path, monkeypatch, small_segme
                 await store.read_stream(before[0].stream, after=0, limit=1)
             with pytest.raises(JournalCorrupt, match=first.rpartition("/")[2]):
                 await everything(store)
+
+    cleaned = f"sqlite:///{tmp_path}/cleaned.db"
+    await fill_last_year(cleaned)
+    await archive(cleaned, f"s3://cold/cleaned shop?endpoint={address}")
+    async with opened(cleaned) as store:
+        await remove(store, f"{JAR}/a", shard=shard_of(f"{JAR}/a", SHARDS))
+    assert (await archive(cleaned, None)).cleanup.waiting_files == 2
+    done = (await archive(cleaned, None, keep_replaced=timedelta(0))).cleanup
+    assert (done.deleted_files, done.unlisted_files, done.problems) == (2, 0, [])
+    assert await obstore.list(bucket, "cleaned shop/notes/replaced").collect_async() == []
+    assert "20 records" in (await actorkit("journal", "verify", cleaned)).stdout
 
     other = f"sqlite:///{tmp_path}/other.db"
     await fill_last_year(other)

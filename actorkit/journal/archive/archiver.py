@@ -2,7 +2,8 @@
 
 For each segment: read a range of a shard's log, check that it has no hole, upload it, read it back, and list it in the
 index. Then the rows of all listed segments are deleted, in short transactions. A kill leaves at most unlisted files,
-and rows that are also in the archive. The next run deletes those rows.
+and rows that are also in the archive. The next run deletes those rows. Finally, ``cleaning`` takes out of the archive
+what retention has removed.
 """
 
 from __future__ import annotations
@@ -16,17 +17,21 @@ from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 import msgspec
+import structlog
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.cleaning import Cleaner, Cleanup
 from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.archive.index import ArchiveIndex, Segment
 from actorkit.journal.archive.reader import ArchiveReader
-from actorkit.journal.archive.segments import blocks_in, decode_block, encode_segment, record_bytes
+from actorkit.journal.archive.segments import encode_segment, record_bytes
+from actorkit.journal.packed_gaps import pack_gaps
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import gaps_in
 
 __all__ = [
     "AGE_MIN",
+    "KEEP_REPLACED",
     "ArchiveResult",
     "Cutoff",
     "archive_journal",
@@ -36,11 +41,14 @@ __all__ = [
     "segments_of",
 ]
 
+_log = structlog.get_logger("actorkit.journal")
+
 _T = TypeVar("_T")
 Progress: TypeAlias = Callable[[str, int, int], None]
 
 AGE_MIN: Final = timedelta(hours=26)
 """The default window of idempotency keys. Younger records are needed by ordinary commands."""
+KEEP_REPLACED: Final = timedelta(days=30)
 
 _SEGMENT_MAX_RECORDS: Final = 8_192
 _SEGMENT_MAX_BYTES: Final = 8 << 20
@@ -67,6 +75,8 @@ class ArchiveResult(msgspec.Struct):
     segments: int = 0
     size_bytes: int = 0
     """The compressed size of the segments."""
+    cleanup: Cleanup = msgspec.field(default_factory=Cleanup)
+    """What was done about removed records, and any problem with that."""
 
 
 class Cutoff:
@@ -99,10 +109,12 @@ async def archive_journal(
     to: str | os.PathLike[str] | None = None,
     older_than: timedelta,
     now: datetime | None = None,
+    keep_replaced: timedelta = KEEP_REPLACED,
+    delete_unlisted: bool = False,
     dry_run: bool = False,
     progress: Progress | None = None,
 ) -> ArchiveResult:
-    """Move a journal's old records to its archive.
+    """Move a journal's old records to its archive, and take the records that retention has removed out of it.
 
     Nodes may run meanwhile, and read archived records without a restart. It is safe to cancel or kill the call at any
     point, and to repeat it. The first call that moves a record locks release 7f5fd7a out of the journal.
@@ -113,11 +125,16 @@ async def archive_journal(
             only the first call needs it.
         older_than: The age from which records are moved. It must exceed 26 hours.
         now: The time from which ages are measured. The default is the current time.
+        keep_replaced: How long a segment's file stays after it was replaced by one without the removed records. A
+            backup of the journal that is older may lack those records.
+        delete_unlisted: Treat segments that the journal does not list as replaced. A killed call or a restore leaves
+            such files. Never set it if another journal uses the same location.
         dry_run: Change nothing, and only estimate the number of records.
         progress: Called with the name of the task, the number of records done, and the estimated total.
 
     Returns:
-        The archive's location, and what this call has moved.
+        The archive's location, and what this call has moved. A cleanup that fails raises no error. It is logged, and
+        described in ``cleanup.problems``.
 
     Raises:
         ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
@@ -130,7 +147,9 @@ async def archive_journal(
             "Records must be older than 26 hours to be archived, because commands need that long to recognize "
             "repeated idempotency keys. Give a longer age, such as 30 days."
         )
-    archive = archive_of(store)
+    if keep_replaced < timedelta(0):
+        raise ConfigurationError("keep_replaced must not be negative. Give the age of your oldest backup.")
+    archive, now = archive_of(store), now or datetime.now(UTC)
     stored = await archive.index.location() if await archive.index.is_used() else None
     location = stored if to is None else to
     if location is None:
@@ -143,6 +162,7 @@ async def archive_journal(
         if dry_run:
             return ArchiveResult(files.location, total)
         await archiver.run()
+        await archiver.clean(now, keep_replaced, delete_unlisted=delete_unlisted)
         return archiver.result
 
 
@@ -156,7 +176,7 @@ async def _check_destination(index: ArchiveIndex, stored: str, files: ArchiveFil
         # An unmounted volume or another endpoint would otherwise get the new segments.
         shard, last = min(boundaries.items())
         for segment in await index.segments(shard, after=last - 1, limit=1):
-            await files.read_whole(segment.name, segment.size_bytes)
+            await files.read_version(segment.name, segment.size_bytes)
 
 
 class _Archiver:
@@ -208,6 +228,22 @@ class _Archiver:
         self._report("archived", self._done, self._done)
         if await self._index.is_used():
             await self._purge()
+            await pack_gaps(self._store, await self._index.boundaries())
+
+    async def clean(self, now: datetime, keep: timedelta, *, delete_unlisted: bool) -> None:
+        if not await self._index.is_used() or await self._index.location() != self._files.location:
+            return
+        self.result.cleanup = await Cleaner(
+            self._store,
+            self._index,
+            self._files,
+            self._write,
+            now_s=int(now.timestamp()),
+            keep_s=keep.total_seconds(),
+            delete_unlisted=delete_unlisted,
+        ).run()
+        for problem in self.result.cleanup.problems:
+            _log.warning("journal.archive_not_cleaned", why=problem)
 
     async def _work(self, shards: Iterator[ShardStatus]) -> None:
         for shard in shards:
@@ -265,10 +301,7 @@ class _Archiver:
 
     async def _store_segment(self, first: int, records: list[Recorded]) -> None:
         segment, entries, data = await asyncio.to_thread(encode_segment, first, records)
-        await self._files.write(segment.name, data)
-        stored = await self._files.read_whole(segment.name, segment.size_bytes)
-        if not await asyncio.to_thread(_holds, stored, records):
-            raise self._files.damaged(segment.name)
+        await self._files.write_segment(segment, data, records)
         await self._mark()
         add = partial(self._index.add, self._files.location, segment, entries, records[-1].time_us)
         await self._write(add, len(entries))
@@ -321,11 +354,6 @@ class _Archiver:
             self._progress(task, done, max(total, done))
 
 
-def _holds(data: bytes, records: list[Recorded]) -> bool:
-    decoded = [record for block in blocks_in(data) for record in decode_block(block)[0]]
-    return sorted(decoded, key=lambda record: record.position) == records
-
-
 async def segments_of(store: Store) -> AsyncIterator[Segment]:
     """Yields all segments of a journal, by shard and position."""
     index = archive_of(store).index
@@ -350,7 +378,7 @@ async def check_archive(store: Store) -> str | None:
     archive = archive_of(store)
     async for segment in segments_of(store):
         files = archive.loader.files(await archive.index.location() or "")
-        await files.read_whole(segment.name, segment.size_bytes)
+        await files.read_version(segment.name, segment.size_bytes)
         return files.location
     return None
 
@@ -377,14 +405,15 @@ async def move_archive(store: Store, to: str | os.PathLike[str], *, progress: Pr
     boundaries = await archive.index.boundaries() if await archive.index.is_used() else {}
     if not boundaries:
         raise ConfigurationError("The journal has no archive to move. `actorkit journal archive` creates one.")
-    done, total = 0, sum(boundaries.values())
+    total, done, checked = sum(boundaries.values()), 0, set[str]()
     with closing(ArchiveFiles(to, archive.settings)) as files:
         async for segment in segments_of(store):
             await files.read_whole(segment.name, segment.size_bytes)
+            checked.add(segment.name)
             done += segment.last - segment.first + 1
             if progress is not None:
                 progress("checked", done, total)
-    if await archive.index.boundaries() != boundaries:
+    if any([segment.name not in checked async for segment in segments_of(store)]):
         raise JournalUnavailable("The archive grew during the check. Stop archiving, copy the new files, and retry.")
     await archive.index.set_location(files.location, replace=True)
     return files.location

@@ -7,17 +7,29 @@ import os
 import tempfile
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.index import Segment
 from actorkit.journal.archive.locations import parse_location
-from actorkit.journal.archive.segments import check_installed, has_name
+from actorkit.journal.archive.segments import SegmentName, check_installed, decode_segment, has_name
+from actorkit.journal.protocols import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["ArchiveFiles"]
+__all__ = ["ArchiveFiles", "SegmentMissing", "SegmentUnreadable"]
 
 _T = TypeVar("_T")
+_SIZE_MAX_BYTES: Final = 1 << 31
+
+
+class SegmentUnreadable(JournalCorrupt):
+    """A segment is missing or damaged. Unlike damage in the database, this ends when the file is put back."""
+
+
+class SegmentMissing(SegmentUnreadable):
+    """The archive has no file of this name."""
 
 
 class _Storage(Protocol):
@@ -29,6 +41,14 @@ class _Storage(Protocol):
 
     async def write(self, name: str, data: bytes) -> None:
         """The file is complete and durable when this returns."""
+        ...
+
+    async def names(self, folder: str) -> list[str]:
+        """The files in a folder that has no folders, each with the folder's name. Empty if it does not exist."""
+        ...
+
+    async def delete(self, name: str) -> None:
+        """A missing file is no error."""
         ...
 
     def close(self) -> None: ...
@@ -58,9 +78,10 @@ class ArchiveFiles:
         try:
             return await self._limited(self._storage.read(name, start, size_bytes))
         except FileNotFoundError:
-            raise JournalCorrupt(
-                f"The archive segment {name} is missing from {self.location}. Restore it from a backup. If the "
-                "archive has moved, run `actorkit journal move-archive`."
+            raise SegmentMissing(
+                f"The archive segment {name} is missing from {self.location}. Check that this location is mounted or "
+                "correct, or restore the file from a backup. If the archive has moved, run `actorkit journal "
+                "move-archive`. A restored journal may also list a file that was deleted with its removed records."
             ) from None
         except OSError as error:
             raise JournalUnavailable(
@@ -74,8 +95,52 @@ class ArchiveFiles:
             raise self.damaged(name)
         return data
 
+    async def read_version(self, name: str, size_bytes: int) -> tuple[str, bytes]:
+        """Reads a segment, or another version if it is missing. Returns the name of the file, and its content."""
+        try:
+            return name, await self.read_whole(name, size_bytes)
+        except SegmentMissing as missing:
+            return await self.read_substitute(name, missing)
+
+    async def read_substitute(self, name: str, missing: SegmentMissing) -> tuple[str, bytes]:
+        """Reads the largest other version of a missing segment. Raises ``missing`` if there is none."""
+        original, found = SegmentName.of(name).original, list[tuple[str, bytes]]()
+        try:
+            names = await self.names(name.partition("/")[0])
+        except JournalUnavailable:
+            raise missing from None
+        for other in names:
+            if other != name and other.startswith(original):
+                with suppress(SegmentUnreadable):
+                    read = other, await self.read_whole(other, _SIZE_MAX_BYTES)
+                    found = [max([*found, read], key=lambda each: len(each[1]))]
+        if not found:
+            raise missing
+        return found[0]
+
+    async def write_segment(self, segment: Segment, data: bytes, records: list[Recorded]) -> None:
+        """Stores a segment, reads it back, and compares its records."""
+        await self.write(segment.name, data)
+        stored = await self.read_whole(segment.name, segment.size_bytes)
+        if await asyncio.to_thread(decode_segment, stored) != records:
+            raise self.damaged(segment.name)
+
+    async def names(self, folder: str) -> list[str]:
+        """The files in a folder. Raises ``JournalUnavailable``."""
+        try:
+            return await self._limited(self._storage.names(folder))
+        except OSError as error:
+            raise JournalUnavailable(f"The archive at {self.location} cannot be listed: {error}") from None
+
+    async def delete(self, name: str) -> None:
+        """Raises ``JournalUnavailable``."""
+        try:
+            await self._limited(self._storage.delete(name))
+        except OSError as error:
+            raise JournalUnavailable(f"The file {name} cannot be deleted from {self.location}: {error}") from None
+
     async def write(self, name: str, data: bytes) -> None:
-        """Stores a segment durably. Raises ``JournalUnavailable``."""
+        """Stores a file durably. Raises ``JournalUnavailable``."""
         try:
             await self._limited(self._storage.write(name, data))
         except OSError as error:
@@ -85,8 +150,15 @@ class ArchiveFiles:
         """Ends the threads. Reads that are under way finish."""
         self._storage.close()
 
-    def damaged(self, name: str) -> JournalCorrupt:
-        return JournalCorrupt(f"The archive segment {name} in {self.location} is damaged. Restore it from a backup.")
+    def damaged(self, name: str) -> SegmentUnreadable:
+        return SegmentUnreadable(f"The archive segment {name} in {self.location} is damaged. Restore it from a backup.")
+
+    def outlived(self, name: str) -> SegmentUnreadable:
+        return SegmentUnreadable(
+            f"The archive segment {name} was deleted from {self.location} after retention had removed some of its "
+            "records, but this journal still has them. It comes from a backup that is older than --keep-replaced. "
+            "Restore the file from a backup of the archive, or restore a newer backup of the journal."
+        )
 
     async def _limited(self, operation: Awaitable[_T]) -> _T:
         try:
@@ -110,13 +182,23 @@ class _Directory:
     async def write(self, name: str, data: bytes) -> None:
         await asyncio.get_running_loop().run_in_executor(self._threads, self._write, self._root / name, data)
 
+    async def names(self, folder: str) -> list[str]:
+        try:
+            names = await asyncio.get_running_loop().run_in_executor(self._threads, os.listdir, self._root / folder)
+        except FileNotFoundError:
+            return []
+        return [f"{folder}/{name}" for name in names]
+
+    async def delete(self, name: str) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._threads, (self._root / name).unlink, True)
+
     def close(self) -> None:
         self._threads.shutdown(wait=False)
 
     def _read(self, name: str, start: int, size_bytes: int) -> bytes:
         with (self._root / name).open("rb") as file:
             file.seek(start)
-            return file.read(size_bytes)
+            return file.read(min(size_bytes, os.fstat(file.fileno()).st_size))
 
     def _write(self, path: Path, data: bytes) -> None:
         created = [folder for folder in path.parents if not folder.exists()]

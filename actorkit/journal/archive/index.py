@@ -1,10 +1,11 @@
 """The part of the archive that stays in the database: its location, its segments, and where each stream is in them.
 
-The segments of a shard cover its log from position 1 up to its **boundary**, without holes. Every record up to the
-boundary is in a segment. Three kinds of them also stay in the database:
+The segments of a shard cover its log up to its **boundary**. Every position up to the boundary is in a segment or in
+a gap. Four kinds of archived records also stay in the database:
 
 - each stream's newest event, by which appends know the stream's sequence, and readers notice that events are missing;
 - each stream's newest record with an idempotency key, by which an activation knows that the stream has keys;
+- each stream's newest deletion, at which recovery starts;
 - the shard's last record, which a new owner reads.
 """
 
@@ -114,6 +115,25 @@ class ArchiveIndex(Protocol):
         Does nothing unless the archive is at ``location``, the segment follows the shard's boundary, and the record
         at its last position has this time. Another archiver or a restore may have come in between.
         """
+        ...
+
+    async def replace(
+        self,
+        location: str,
+        old: Segment,
+        new: Segment | None,
+        entries: Sequence[StreamEntry],
+        streams: Sequence[str] | None,
+    ) -> None:
+        """Lists a new version of a segment in its place, or none, in one transaction.
+
+        ``entries`` are those of the new version. ``streams`` are those of the old one; if they are not known, the whole
+        index is searched. Does nothing unless the archive is at ``location`` and ``old`` is listed.
+        """
+        ...
+
+    async def identity(self) -> tuple[str, str]:
+        """The journal's place, which a restore keeps, and what tells it from a clone in such a place elsewhere."""
         ...
 
     async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:

@@ -16,20 +16,30 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.archive.files import ArchiveFiles
+from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable
+from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 from actorkit.journal.archive.index import Block, Segment
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["LOCATION_VARIABLE", "Loader", "NeedsArchive", "archive_is_skipped", "database_only", "recent_events_only"]
+__all__ = [
+    "LOCATION_VARIABLE",
+    "Loader",
+    "NeedsArchive",
+    "Substitute",
+    "archive_is_skipped",
+    "database_only",
+    "recent_events_only",
+]
 
 LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 """The environment variable that makes one process read the archive from another location."""
 
 _OBJECT_BYTES: Final = 350
 """The memory of a decoded record beyond its encoded size."""
+_SUBSTITUTE: Final = -1
+"""Stands for the start of a block in the cache's key."""
 _position: Final = attrgetter("position")
 _database_only: Final = ContextVar("actorkit.database_only", default=False)
 _skipped: Final = ContextVar("actorkit.archive_skipped", default=False)
@@ -37,6 +47,10 @@ _skipped: Final = ContextVar("actorkit.archive_skipped", default=False)
 
 class NeedsArchive(Exception):
     """A read within ``database_only`` needs archived records."""
+
+
+class Substitute(list[Recorded]):
+    """All records of another version of a missing segment, by position. It may lack records that the journal has."""
 
 
 @contextmanager
@@ -81,6 +95,8 @@ class Loader:
         self._share_bytes = settings.cache_max_bytes // (2 * max(shards, 1))
         self._free = asyncio.Semaphore(settings.reads_max)
         self._reads = 0
+        self.failures = 0
+        """The number of reads that failed, because the archive was unreachable or a segment missing or damaged."""
         self._files: tuple[str, ArchiveFiles] | None = None
         self._cache: OrderedDict[tuple[str, int], _Cached] = OrderedDict()
         self._cache_bytes = 0
@@ -102,15 +118,20 @@ class Loader:
         self._cache.clear()
 
     async def block(self, block: Block) -> list[Recorded]:
-        """The records of a block, by stream and position."""
+        """The records of a block, by stream and position, or a ``Substitute``."""
         if _database_only.get():
             raise NeedsArchive
+        if (substitute := self._cached_substitute(block.name)) is not None:
+            return substitute
         key = block.name, block.start
         if key not in self._cache:
             async with self._turn():
                 if key not in self._cache:
                     files = self.files(block.location)
-                    data = await files.read(block.name, block.start, block.size_bytes)
+                    try:
+                        data = await files.read(block.name, block.start, block.size_bytes)
+                    except SegmentMissing as missing:
+                        return await self._substitute(files, block.name, missing)
                     if crc32(data) != block.checksum:
                         raise files.damaged(block.name)
                     records, size_bytes = decode_block(data)
@@ -120,22 +141,39 @@ class Loader:
         return self._cache[key].records
 
     async def log(self, location: str, segment: Segment, after: int, until: int) -> list[Recorded]:
-        """The segment's records after one position up to another, ascending."""
+        """The segment's records after one position up to another, ascending, or a ``Substitute``."""
+        if (substitute := self._cached_substitute(segment.name)) is not None:
+            return substitute
         key, after, until = (segment.name, 0), max(after, segment.first - 1), min(until, segment.last)
         cached = self._cache.get(key)
         if cached is None or after < cached.after or until > cached.until:
-            records, size_bytes = list[Recorded](), 0
             async with self._turn():
-                for block in blocks_in(await self.files(location).read_whole(segment.name, segment.size_bytes)):
-                    some, some_bytes = decode_block(block)
-                    records += some
-                    size_bytes += some_bytes + _OBJECT_BYTES * len(some)
-                    await asyncio.sleep(0)
-            cached = _Cached(sorted(records, key=_position), size_bytes, segment.first - 1, segment.last)
+                files = self.files(location)
+                try:
+                    data = await files.read_whole(segment.name, segment.size_bytes)
+                except SegmentMissing as missing:
+                    return await self._substitute(files, segment.name, missing)
+                cached = _Cached(*await _decode(data), segment.first - 1, segment.last)
         start, end = (bisect_right(cached.records, position, key=_position) for position in (after, until))
         # A projection reads its last record again, to compare it with its cursor.
         self._keep(key, cached._replace(next_index=max(end - 1, 0)))
         return cached.records[start:end]
+
+    def outlived(self, location: str, name: str) -> JournalError:
+        """The error for a substitute that lacks records. The next read looks for the segment itself again."""
+        self._put((name, _SUBSTITUTE), None)
+        self.failures += 1
+        return self.files(location).outlived(name)
+
+    def _cached_substitute(self, name: str) -> list[Recorded] | None:
+        cached = self._cache.get((name, _SUBSTITUTE))
+        return None if cached is None else cached.records
+
+    async def _substitute(self, files: ArchiveFiles, name: str, missing: SegmentMissing) -> list[Recorded]:
+        records, size_bytes = await _decode((await files.read_substitute(name, missing))[1])
+        substitute = Substitute(records)
+        self._keep((name, _SUBSTITUTE), _Cached(substitute, size_bytes))
+        return substitute
 
     @asynccontextmanager
     async def _turn(self) -> AsyncGenerator[None]:
@@ -148,6 +186,9 @@ class Loader:
         try:
             async with self._free:
                 yield
+        except JournalError:
+            self.failures += 1
+            raise
         finally:
             self._reads -= 1
 
@@ -179,3 +220,14 @@ class Loader:
             return None
         size_bytes = cached.size_bytes * len(records) // len(cached.records)
         return _Cached(records, size_bytes, records[0].position - 1, records[-1].position)
+
+
+async def _decode(data: bytes) -> tuple[list[Recorded], int]:
+    """The records of a segment by position, and their memory."""
+    records, size_bytes = list[Recorded](), 0
+    for block in blocks_in(data):
+        some, some_bytes = decode_block(block)
+        records += some
+        size_bytes += some_bytes + _OBJECT_BYTES * len(some)
+        await asyncio.sleep(0)
+    return sorted(records, key=_position), size_bytes

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["Bucket", "parse_location"]
+__all__ = ["Bucket", "is_endpoint", "parse_location"]
 
 _SCHEME: Final = re.compile(r"([A-Za-z][\w+.-]+):/")
 _BUCKET: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -48,6 +48,14 @@ def parse_location(location: str | os.PathLike[str]) -> Path | Bucket:
     return Path(os.path.abspath(os.path.expanduser(text)))
 
 
+def is_endpoint(text: str) -> bool:
+    """True for an HTTP or HTTPS URL with a host, a valid port if any, and no credentials or query."""
+    try:
+        return bool(_ENDPOINT.fullmatch(text) and (parts := urlsplit(text)).hostname and parts.port != 0)
+    except ValueError:
+        return False
+
+
 def _bucket(url: str) -> Bucket:
     if "@" in unquote(url):
         raise ConfigurationError(f"The archive's URL contains '@'. {_CREDENTIALS}")
@@ -63,6 +71,6 @@ def _bucket(url: str) -> Bucket:
     folders = [folder for folder in parts.path.split("/") if folder]
     if parts.fragment or not _BUCKET.fullmatch(parts.netloc) or {".", ".."} & set(folders) or not url.isprintable():
         raise malformed
-    if (endpoint and not _ENDPOINT.fullmatch(endpoint)) or (region and not _BUCKET.fullmatch(region)):
+    if (endpoint and not is_endpoint(endpoint)) or (region and not _BUCKET.fullmatch(region)):
         raise malformed
     return Bucket(parts.netloc, "/".join(folders), endpoint, region)

@@ -2,7 +2,9 @@
 
 Every method starts from what the database has answered, and consults the index only if something may be missing.
 The order matters: a segment is listed before its rows are deleted, so a record that the first read missed is in the
-index by the time of the second. Records that retention has removed stay in their segments, and are filtered out here.
+index by the time of the second. Records that retention has removed are filtered out here until ``cleaning`` replaces
+their segment. A journal from an old backup may list a segment that has been deleted since. It reads the replacement
+instead, and fails only where it needs a record that the replacement lacks.
 """
 
 from __future__ import annotations
@@ -14,8 +16,8 @@ from operator import attrgetter
 from typing import Final
 
 from actorkit.journal.archive.index import ArchiveIndex, Block
-from actorkit.journal.archive.loading import Loader, archive_is_skipped
-from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.archive.loading import Loader, Substitute, archive_is_skipped
+from actorkit.journal.archive.segments import SegmentName, fingerprint
 from actorkit.journal.bulk import UNDECIDED, AskedKey
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import EventPage, Recorded, Store, StreamStart
@@ -105,7 +107,32 @@ class ArchiveReader:
             after_segment, count = blocks[-1].segment, min(2 * count, _BLOCKS_AT_ONCE_MAX)
 
     async def _records(self, stream: str, block: Block) -> list[Recorded]:
-        return await self._not_removed([each for each in await self.loader.block(block) if each.stream == stream])
+        loaded = await self.loader.block(block)
+        records = [each for each in loaded if each.stream == stream]
+        if isinstance(loaded, Substitute):
+            _, shard, first, last = SegmentName.of(block.name)
+            if await self._lacks(loaded, shard, first - 1, last) and not await self._is_untrimmed(records, block):
+                raise self.loader.outlived(block.location, block.name)
+        return await self._not_removed(records)
+
+    async def _lacks(self, records: list[Recorded], shard: int, after: int, until: int) -> bool:
+        gaps = await gaps_in(self._store, {shard: (after, until)})
+        present = (each.position for each in records if after < each.position <= until)
+        return gaps.first_lost(shard, after, until, present) is not None
+
+    async def _is_untrimmed(self, records: list[Recorded], block: Block) -> bool:
+        """True if a substitute has all of a stream's events in the block. Retention removes the oldest ones first."""
+        if not records:
+            return False
+        first = min((each.sequence for each in records if each.sequence), default=0)
+        if first == 1:
+            return True
+        # The block of the event before the first one, or else the next block that has any event.
+        after_sequence, after_segment = (first - 2, 0) if first else (0, block.segment - 1)
+        found = await self.index.blocks(
+            records[0].stream, after_sequence=after_sequence, after_segment=after_segment, limit=1
+        )
+        return not found or found[0].segment != block.segment
 
     async def _not_removed(self, records: list[Recorded]) -> list[Recorded]:
         """Filters records of one shard, which are sorted by position."""
@@ -151,7 +178,12 @@ class ArchiveReader:
             if gaps.first_lost(shard, after, end, present) is None:
                 records += [record for record in found if after < record.position <= end]
             else:
-                archived = await self.loader.log(await self.index.location() or "", segments[0], after, end)
+                location = await self.index.location() or ""
+                archived = await self.loader.log(location, segments[0], after, end)
+                if isinstance(archived, Substitute):
+                    if await self._lacks(archived, shard, after, end):
+                        raise self.loader.outlived(location, segments[0].name)
+                    archived = [each for each in archived if after < each.position <= end]
                 records += [each for each in archived if not gaps.all or gaps.at(shard, each.position) is None]
             after = max(end, gaps.all[-1].last) if gaps.all else end
         return records + [record for record in found if record.position > after]

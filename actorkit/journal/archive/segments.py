@@ -3,28 +3,36 @@
 A segment is ``MAGIC`` followed by blocks. A block is its length in four bytes, big-endian, followed by one zstd frame
 that holds a MessagePack array with one array for each field of ``Recorded``. Records are sorted by stream and
 position, and a stream never spans two blocks. A segment's name ends with the beginning of its SHA-256 hash.
+
+A segment that replaces another one is a **version** of it: it covers the same positions, lacks removed records, and its
+name begins with the name of the original.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
-from typing import Final
+from operator import attrgetter
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, JournalCorrupt
 from actorkit.journal.archive.index import Segment, StreamEntry
 from actorkit.journal.protocols import Recorded
 
 __all__ = [
+    "SegmentName",
     "TypeTotals",
     "blocks_in",
     "check_installed",
     "decode_block",
+    "decode_segment",
     "decode_summary",
     "encode_segment",
+    "encode_version",
     "fingerprint",
     "has_name",
     "record_bytes",
@@ -36,6 +44,7 @@ _BLOCK_BYTES: Final = 64 << 10
 _LENGTH_BYTES: Final = 4
 _FIXED_BYTES: Final = 64
 """Roughly what the numbers of a record take in a database."""
+_NAME: Final = re.compile(r"((\d{5})/(\d{13})-(\d{13})-[0-9a-f]{32})(-[0-9a-f]+-[0-9a-f]{32})?")
 
 _decode_columns: Final = msgspec.msgpack.Decoder(
     tuple[
@@ -53,6 +62,28 @@ _decode_columns: Final = msgspec.msgpack.Decoder(
         list[bytes | None],
     ]
 ).decode
+
+
+class SegmentName(NamedTuple):
+    """What the name of a segment says."""
+
+    original: str
+    """The name of its first version."""
+    shard: int
+    first: int
+    last: int
+
+    @classmethod
+    def parse(cls, name: str) -> SegmentName | None:
+        found = _NAME.fullmatch(name)
+        return None if found is None else cls(found[1], int(found[2]), int(found[3]), int(found[4]))
+
+    @classmethod
+    def of(cls, name: str) -> SegmentName:
+        """Parses a name from the index."""
+        if (parsed := cls.parse(name)) is None:
+            raise JournalCorrupt(f"The archive's index lists {name!r}, which is not the name of a segment.")
+        return parsed
 
 
 class TypeTotals(msgspec.Struct, array_like=True):
@@ -113,6 +144,14 @@ def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, li
     return Segment(shard, first, last, name, len(data), msgspec.msgpack.encode(totals)), entries, bytes(data)
 
 
+def encode_version(old: Segment, records: Sequence[Recorded], nonce: str) -> tuple[Segment, list[StreamEntry], bytes]:
+    """Encodes what is left of a segment, which may be nothing. The nonce keeps its name from ever being used again."""
+    empty = old._replace(size_bytes=len(MAGIC), summary=msgspec.msgpack.encode({})), list[StreamEntry](), MAGIC
+    new, entries, data = encode_segment(old.first, records) if records else empty
+    name = f"{SegmentName.of(old.name).original}-{nonce}-{_digest(data)}"
+    return new._replace(last=old.last, name=name), entries, data
+
+
 def _count(totals: TypeTotals, records: Sequence[Recorded]) -> int:
     """Adds the records of one stream to the totals, and returns their size."""
     size_bytes = sum(map(record_bytes, records))
@@ -150,6 +189,13 @@ def blocks_in(data: bytes) -> Iterator[bytes]:
         size_bytes = int.from_bytes(data[start : start + _LENGTH_BYTES])
         start += _LENGTH_BYTES + size_bytes
         yield data[start - size_bytes : start]
+
+
+def decode_segment(data: bytes) -> list[Recorded]:
+    """Returns the records of a segment whose hash has been checked, by position."""
+    return sorted(
+        (record for block in blocks_in(data) for record in decode_block(block)[0]), key=attrgetter("position")
+    )
 
 
 def decode_block(block: bytes) -> tuple[list[Recorded], int]:

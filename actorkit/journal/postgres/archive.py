@@ -7,8 +7,10 @@ from itertools import starmap
 from typing import Final
 
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres import events
+from actorkit.journal.postgres.compacting import compact
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.protocols import Recorded
 
@@ -44,13 +46,40 @@ _ADD: Final = f"""
     FROM added, unnest($9::bytea[], $10::bigint[], $11::bigint[], $12::bytea[], $13::bigint[], $14::bigint[],
         $15::bigint[]) AS entry(name, last_sequence, keyed_us, keys, start, size_bytes, checksum)
     CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = entry.name LIMIT 1 FOR KEY SHARE) AS known"""  # noqa: S608
+_REPLACE: Final = """
+    WITH locked AS MATERIALIZED (
+        SELECT shard FROM shard WHERE shard = $1 AND (SELECT location FROM archive FOR SHARE) = $4 FOR NO KEY UPDATE),
+    changed AS (
+        UPDATE segment SET name = $5, size_bytes = $6, summary = $7
+        WHERE shard = (SELECT shard FROM locked) AND last = $2 AND name = $3 AND $5::text IS NOT NULL RETURNING last),
+    dropped AS (
+        DELETE FROM segment
+        WHERE shard = (SELECT shard FROM locked) AND last = $2 AND name = $3 AND $5::text IS NULL RETURNING last),
+    kept AS MATERIALIZED (
+        SELECT (SELECT id FROM stream WHERE stream.name = entry.name), entry.*
+        FROM unnest($8::bytea[], $9::bigint[], $10::bigint[], $11::bytea[], $12::bigint[], $13::bigint[], $14::bigint[])
+            AS entry(name, last_sequence, keyed_us, keys, start, size_bytes, checksum)),
+    moved AS (
+        UPDATE archived SET last_sequence = kept.last_sequence, keyed_us = kept.keyed_us, keys = kept.keys,
+            start = kept.start, size_bytes = kept.size_bytes, checksum = kept.checksum
+        FROM kept WHERE stream = kept.id AND segment = (SELECT last FROM changed))
+    DELETE FROM archived
+    WHERE shard = $1 AND segment = (SELECT last FROM changed UNION ALL SELECT last FROM dropped) AND """
+"""It locks the shard first, as retention does, so that the two cannot deadlock on the rows of ``archived``."""
+_EMPTIED: Final = """stream = ANY(ARRAY(
+    SELECT (SELECT id FROM stream WHERE stream.name = emptied.name) FROM unnest($15::bytea[]) AS emptied(name)))"""
+_NOT_KEPT: Final = "stream NOT IN (SELECT id FROM kept WHERE id IS NOT NULL)"
+_IDENTITY: Final = """
+    SELECT current_database() || '.' || relnamespace::regnamespace, oid::bigint,
+        (SELECT value FROM meta WHERE name = 'home_system')
+    FROM pg_class WHERE oid = 'meta'::regclass"""
 _PURGE: Final = f"""
     WITH examined AS MATERIALIZED (
         SELECT found.*, start + head AS head
         FROM (SELECT *, shard::bigint << {POSITION_BITS} AS start FROM shard
             WHERE shard >= $1::bigint >> {POSITION_BITS} ORDER BY shard OFFSET 0) AS each
         CROSS JOIN LATERAL (
-            SELECT log, stream, sequence, key, time_us FROM record WHERE log > greatest(start, $1)
+            SELECT log, stream, sequence, type, key, time_us FROM record WHERE log > greatest(start, $1)
                 AND log <= start + (SELECT max(last) FROM segment WHERE segment.shard = each.shard)
             ORDER BY log LIMIT $2 FOR UPDATE SKIP LOCKED) AS found
         LIMIT $2),
@@ -58,6 +87,8 @@ _PURGE: Final = f"""
         DELETE FROM record WHERE log = ANY(ARRAY(
             SELECT log FROM examined WHERE log <> head
                 AND (sequence IS NULL OR sequence < (SELECT max(sequence) FROM record WHERE stream = examined.stream))
+                AND (type <> '{DELETED_TYPE}' OR sequence < (SELECT max(origin.sequence) FROM origin
+                    WHERE origin.stream = (SELECT name FROM stream WHERE id = examined.stream)))
                 AND (key IS NULL OR log < (
                     SELECT log FROM record WHERE stream = examined.stream AND key IS NOT NULL
                         AND time_us >= examined.time_us AND log + 0 > examined.log ORDER BY time_us LIMIT 1))))
@@ -123,14 +154,34 @@ class PostgresArchiveIndex:
         names, *columns = map(list, zip(*entries, strict=True))
         await self._write(_ADD, *segment, last_time_us, location, [name.encode() for name in names], *columns)
 
+    async def replace(
+        self,
+        location: str,
+        old: Segment,
+        new: Segment | None,
+        entries: Sequence[StreamEntry],
+        streams: Sequence[str] | None,
+    ) -> None:
+        names, *columns = ([entry[n] for entry in entries] for n in range(len(StreamEntry._fields)))
+        version = (None, None, None) if new is None else (new.name, new.size_bytes, new.summary)
+        kept = [entry.stream.encode() for entry in entries]
+        arguments = old.shard, old.last, old.name, location, *version, kept, *columns
+        if streams is None:
+            await self._write(_REPLACE + _NOT_KEPT, *arguments)
+        else:
+            emptied = [stream.encode() for stream in set(streams).difference(names)]
+            await self._write(_REPLACE + _EMPTIED, *arguments, emptied)
+
+    async def identity(self) -> tuple[str, str]:
+        ((place, table, system),) = await self._read(_IDENTITY)
+        return place, f"{self._connections.place} {system} {table}"
+
     async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
         ((until, deleted),) = await self._write(_PURGE, after, limit)
         return None if until is None else (until, deleted)
 
     async def compact(self) -> None:
-        # Unlike VACUUM FULL, which does the same, CLUSTER can run in a transaction.
-        statement = "CLUSTER record USING record_pkey; ALTER TABLE record SET WITHOUT CLUSTER"
-        await self._connections.prepare(lambda connection: connection.execute(statement), may_last=True)
+        await compact(self._connections)
 
     async def table_sizes(self) -> list[TableSize]:
         return list(starmap(TableSize, await self._read(_TABLE_SIZES)))

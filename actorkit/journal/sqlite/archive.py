@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import starmap
@@ -9,6 +11,7 @@ from typing import Any, Final
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.sqlite import events
@@ -39,6 +42,8 @@ _START: Final = f"(?1 << {POSITION_BITS})"
 _MAY_ADD: Final = f"""
     SELECT {_BOUNDARY} = ?2 - 1 AND (SELECT time_us FROM record WHERE log = {_START} + ?3) = ?4
         AND (SELECT location FROM archive) = ?5"""  # noqa: S608
+_UNLIST: Final = "DELETE FROM segment WHERE shard = ? AND last = ? AND name = ? AND (SELECT location FROM archive) = ?"
+_DELETE_ENTRY: Final = f"DELETE FROM archived WHERE stream = {_STREAM} AND segment = ?2"  # noqa: S608
 _NEXT_ROWS: Final = f"""
     WITH archived_end(row) AS MATERIALIZED (
         SELECT max((SELECT row FROM record WHERE log > shard << {POSITION_BITS}
@@ -54,6 +59,8 @@ _PURGE: Final = f"""
         AND log & {POSITION_MASK} <> (SELECT head FROM shard WHERE shard = log >> {POSITION_BITS})
         AND (sequence IS NULL OR EXISTS (
             SELECT 1 FROM record AS later WHERE later.stream = record.stream AND later.sequence > record.sequence))
+        AND (type <> '{DELETED_TYPE}' OR sequence < (
+            SELECT max(sequence) FROM origin WHERE origin.stream = (SELECT name FROM stream WHERE id = record.stream)))
         AND (key IS NULL OR EXISTS (
             SELECT 1 FROM record AS later INDEXED BY record_keyed WHERE later.stream = record.stream
                 AND later.key IS NOT NULL AND later.time_us >= record.time_us AND later.log > record.log))"""  # noqa: S608
@@ -116,13 +123,35 @@ class SqliteArchiveIndex:
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
         def add(db: sqlite3.Connection) -> None:
             if db.execute(_MAY_ADD, (*segment[:3], last_time_us, location)).fetchone()[0]:
-                db.execute("INSERT INTO segment VALUES (?, ?, ?, ?, ?, ?)", segment)
-                db.executemany(
-                    "INSERT INTO archived SELECT id, ?8, ?9, ?2, ?3, ?5, ?6, ?7, ?4 FROM stream WHERE name = ?1",
-                    [(*entry, segment.last, segment.shard) for entry in entries],
-                )
+                _list(db, segment, entries)
 
         await self._writer().run(add, pages=lambda: 8 + len(entries))
+
+    async def replace(
+        self,
+        location: str,
+        old: Segment,
+        new: Segment | None,
+        entries: Sequence[StreamEntry],
+        streams: Sequence[str] | None,
+    ) -> None:
+        def replace(db: sqlite3.Connection) -> None:
+            if not db.execute(_UNLIST, (old.shard, old.last, old.name, location)).rowcount:
+                return
+            if streams is None:
+                db.execute("DELETE FROM archived WHERE shard = ? AND segment = ?", (old.shard, old.last))
+            db.executemany(_DELETE_ENTRY, [(stream, old.last) for stream in streams or ()])
+            if new is not None:
+                _list(db, new, entries)
+
+        await self._writer().run(replace, pages=lambda: 8 + len(streams or entries))
+
+    async def identity(self) -> tuple[str, str]:
+        ((file,),) = await self._read("SELECT file FROM pragma_database_list WHERE name = 'main'", ())
+        try:
+            return file, str((await asyncio.to_thread(os.stat, file)).st_ino)
+        except OSError as error:
+            raise JournalUnavailable(f"The journal {file} has been moved or removed: {error.strerror}.") from None
 
     async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
         def purge(db: sqlite3.Connection) -> tuple[int, int] | None:
@@ -149,3 +178,11 @@ class SqliteArchiveIndex:
             sizes = []
         other_bytes = size_bytes - free_bytes - sum(table.size_bytes for table in sizes)
         return [*sizes, TableSize("(other)", other_bytes), TableSize("(free)", free_bytes)]
+
+
+def _list(db: sqlite3.Connection, segment: Segment, entries: Sequence[StreamEntry]) -> None:
+    db.execute("INSERT INTO segment VALUES (?, ?, ?, ?, ?, ?)", segment)
+    db.executemany(
+        "INSERT INTO archived SELECT id, ?8, ?9, ?2, ?3, ?5, ?6, ?7, ?4 FROM stream WHERE name = ?1",
+        [(*entry, segment.last, segment.shard) for entry in entries],
+    )
