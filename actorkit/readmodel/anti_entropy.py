@@ -142,6 +142,14 @@ class AntiEntropy:
         self.lost_contact(address)
         return [self._ask(address, now_s)] if address in self._peers else []
 
+    def forget(self) -> None:
+        """Drops the catalog's content, and all that is on its way from or to a peer."""
+        self._catalog.forget()
+        self._news.clear()
+        self._told.clear()
+        for address in self._peers:
+            self.lost_contact(address)
+
     def round(self, now_s: float) -> list[Effect]:
         """Asks some others what they have."""
         since_s = now_s - self._settings.answer_timeout_s

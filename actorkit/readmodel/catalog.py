@@ -102,6 +102,11 @@ class Catalog:
         known.document = Document(shard, epoch, known.entries, position=position, views=self._views)
         return True
 
+    def forget(self) -> None:
+        """Drops all values and documents."""
+        self._shards = [_Replica() for _ in self._shards]
+        self.size_bytes = 0
+
     def put(self, shard: int, key: str, data: bytes) -> bool:
         """Takes a value that this node has found out by itself. Returns whether others are to be told of it."""
         document = self.written_here(shard)

@@ -1,19 +1,22 @@
 """Reads from the journal what entities publish (a shell): of all of them, or of those that a shard's log names.
 
-What entities publish while this runs wins by its newer stamp, so both may go on at the same time. A stream that cannot
-be read is logged and left out; it never stops the others. So is an entity without events: asking for an id does not
-make it one.
+What entities publish while this runs wins by its newer stamp, so both may go on at the same time. An entity whose
+events or code are faulty is logged, counted and left out, because no retry can help. An entity that needs the archive
+is deferred, so that an outage of the archive holds up no other entity. An entity without events is not shown.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 import structlog
 
 from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
+from actorkit.journal.archive.files import SegmentUnreadable
+from actorkit.journal.archive.loading import NeedsArchive, database_only
+from actorkit.journal.listing import all_streams
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import read_past
@@ -36,22 +39,28 @@ class JournalReader:
         *,
         page_events: int,
         publish: Callable[[int, str, str, str, int, Shown | None], None],
+        defer: Callable[[str], None],
+        skipped: Callable[[PersistenceId, str], None],
     ) -> None:
-        """``publish(shard, type, view, id, sequence, shown)`` takes what was read; ``types`` by name, and may grow."""
+        """``publish(shard, type, view, id, sequence, shown)`` takes what was read; ``types`` by name, and may grow.
+        ``defer(stream)`` takes an entity that needs the archive,
+        and ``skipped(entity, view)`` a value that cannot be computed."""
         self._store = store
         self._types = types
         self._page_events = page_events
         self._publish = publish
+        self._defer = defer
+        self._skipped = skipped
 
     async def read_streams(self, where: Callable[[str], bool]) -> int:
-        """Reads those entities that ``where`` says. Returns how many there are."""
+        """Reads those entities that ``where`` says, including deleted ones that a view may hold. Returns how many."""
         read = 0
         for name in list(self._types):
             after = ""
             while True:
-                streams = await self._store.streams(name, after=after, limit=_STREAMS_AT_ONCE)
+                streams = await all_streams(self._store, name, after=after, limit=_STREAMS_AT_ONCE)
                 for stream in filter(where, streams):
-                    read += await self.read_stream(stream)
+                    read += await self._read_or_defer(stream)
                 if len(streams) < _STREAMS_AT_ONCE:
                     break
                 after = streams[-1]
@@ -62,10 +71,18 @@ class JournalReader:
         while True:
             records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
             for stream in dict.fromkeys(record.stream for record in records if record.sequence):
-                await self.read_stream(stream)
+                await self._read_or_defer(stream)
             if len(records) < _RECORDS_AT_ONCE:
                 return
             after = records[-1].position
+
+    async def _read_or_defer(self, stream: str) -> bool:
+        try:
+            with database_only():
+                return await self.read_stream(stream)
+        except NeedsArchive:
+            self._defer(stream)
+            return True
 
     async def read_stream(self, stream: str) -> bool:
         """Reads one entity. Returns whether there is something to show."""
@@ -75,13 +92,15 @@ class JournalReader:
             return False
         try:
             past, actor = await read_past(self._store, entity_type, stream, page_events=self._page_events)
+        except (NeedsArchive, SegmentUnreadable):
+            raise
         except (EventError, JournalCorrupt) as error:
-            _log.error("readmodel.stream_skipped", stream=stream, why=str(error))
+            self._skip(pid, entity_type.published, why=str(error))
             return False
         except JournalError:
             raise
         except Exception as error:  # noqa: BLE001 - its constructor fails: its author's mistake
-            _log.error("readmodel.stream_skipped", stream=stream, exc_info=error)
+            self._skip(pid, entity_type.published, exc_info=error)
             return False
         if past.version == 0:
             # Nothing but the outcome of a command without events is stored.
@@ -90,7 +109,12 @@ class JournalReader:
             try:
                 shown = None if past.is_deleted else view.shown(actor)
             except Exception as error:  # noqa: BLE001 - its author's mistake
-                _log.error("readmodel.stream_skipped", stream=stream, view=name, exc_info=error)
+                self._skip(pid, [name], view=name, exc_info=error)
                 continue
             self._publish(shard_of(stream, self._store.shards), pid.type, name, pid.id, past.version, shown)
         return True
+
+    def _skip(self, pid: PersistenceId, views: Iterable[str], **cause: object) -> None:
+        _log.error("readmodel.stream_skipped", stream=str(pid), **cause)
+        for view in views:
+            self._skipped(pid, view)

@@ -61,6 +61,7 @@ class LwwMap(Generic[V]):
         self._subscribers = 0
         self._subscribers_max = subscribers_max
         self._closed = False
+        self._is_reloading = False
 
     def publish(self, key: str, sequence: int, value: V | None) -> bool:
         """Takes what this program says of an entity after its event ``sequence``; as ``put``."""
@@ -72,10 +73,23 @@ class LwwMap(Generic[V]):
             return False
         self._stamps[key] = stamp
         version = sequence_of(stamp)
-        self._set(key, None if value is None else Entry(value, version))
+        entry = None if value is None else Entry(value, version)
+        if not self._is_reloading or entry != self._entries.get(key):
+            self._set(key, entry)
         if key in self._waiting:
             self._tell(key, version)
         return True
+
+    def begin_reload(self) -> None:
+        """Keeps showing the values, but lets any stamp replace them, because the journal may have lost their events."""
+        self._stamps.clear()
+        self._is_reloading = True
+
+    def end_reload(self) -> None:
+        """Removes the values that nobody has published again."""
+        self._is_reloading = False
+        for key in [key for key in self._entries if key not in self._stamps]:
+            self._set(key, None)
 
     def _set(self, key: str, entry: Entry[V] | None) -> None:
         self.revision += 1

@@ -60,10 +60,15 @@ class Replicator:
         views: int,
         in_doubt: Callable[[], bool],
         changed: Callable[[Mapping[str, bytes]], None],
+        tick: Callable[[], None],
         fatal: Callable[[JournalFailed], None],
     ) -> None:
         """``views``: the digest of all that this node publishes; ``in_doubt()``: an entity may have committed something
-        that it has not published. ``changed(values)`` takes what others have published."""
+        that it has not published. ``changed(values)`` takes what others have published. ``tick()`` precedes each
+        round."""
+        self.generation = store.generation
+        """The generation of the journal that the catalog reflects."""
+        self._tick = tick
         self._remoting = remoting
         self._ownership = ownership
         self._store = store
@@ -76,7 +81,7 @@ class Replicator:
             store.shards, owned_since=lambda shard: 0 if in_doubt() else ownership.owned_since(shard), views=views
         )
         self._core = AntiEntropy(
-            self.catalog, generation=lambda: store.generation, settings=settings, rng=randomness, counters=counters
+            self.catalog, generation=lambda: self.generation, settings=settings, rng=randomness, counters=counters
         )
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
@@ -125,6 +130,12 @@ class Replicator:
         """Begins the document of a shard taken over under that epoch, whose log is shown up to the position."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
+
+    def forget(self) -> None:
+        """Starts over, empty, in the journal's present generation."""
+        self.generation = self._store.generation
+        self._core.forget()
+        self._oldest = (float("-inf"), float("inf"))
 
     def may_be_told(self, shard: int) -> bool:
         """True if another node may have a document of the shard that is not here yet."""
@@ -179,6 +190,7 @@ class Replicator:
     async def _rounds(self) -> None:
         while True:
             await asyncio.sleep(self._settings.round_s)
+            self._tick()
             self._do(self._core.round(self._clock.lease_s()))
 
     # ------------------------------------------------------------------------------------------------------- the store

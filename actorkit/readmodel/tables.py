@@ -6,7 +6,7 @@ reads. This module is where one becomes the other. Pure.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -74,6 +74,9 @@ class Tables:
         """A digest of all that is published: another one means that something else is, or in another version."""
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
+
+    def __iter__(self) -> Iterator[ViewTable]:
+        return iter(self._by_prefix.values())
 
     def get(self, type: str, view: str) -> ViewTable | None:
         """The table of a published method, if it was added."""

@@ -21,7 +21,8 @@ class View(Generic[V]):
     """An in-memory read model: the latest published value of every entity of one type, by entity id.
 
     Get one from `ActorSystem.view`. Reads are local and never call an entity. A view shows only durable state, and may
-    lag behind other nodes. An entry never goes back to an older version, but there is no consistency between entries.
+    lag behind other nodes. An entry goes back to an older version only if the journal does, as in a fail-over that
+    loses commits. There is no consistency between entries.
 
     `get` and `len` work in any thread. The other methods raise `RuntimeError` outside of the system's event loop.
     """
