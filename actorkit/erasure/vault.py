@@ -238,6 +238,8 @@ class Vault:
     async def erasures(self) -> AsyncIterator[Erasure]:
         """Yields the records of all erasures, in no particular order."""
         self._check_started()
+        # The list may have been restored since the start.
+        await self._reconcile()
         async for row in _erased(self._list, "vault_erasure"):
             yield _erasure(row)
 

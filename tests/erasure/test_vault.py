@@ -301,3 +301,11 @@ async def test_datetimes_in_plain_lists_and_dicts_open_as_datetimes(tmp_path):
         for value in ([born], {"name": "Ann", "born": born}, {born: 1}):
             assert await vault.open(await vault.seal("ann", value)) == value
         assert await vault.seal("ann", {"a": born, "b": 1}) == await vault.seal("ann", {"b": 1, "a": born})
+
+
+async def test_erasures_are_listed_in_full_after_the_list_was_restored(site):
+    async with site.vault() as vault:
+        backup = await site.back_up("list")
+        erasure = await vault.erase("ann")
+        await site.restore("list", backup)
+        assert [each async for each in vault.erasures()] == [erasure]
