@@ -87,7 +87,7 @@ def _pieces(value: Any, limit: int) -> Iterator[str]:
     """Unlike a JSON encoder, it reads no more than the caller takes, and does not turn NaN into ``null``."""
     if isinstance(value, dict):
         yield "{"
-        for place, (key, member) in enumerate(cast("dict[Any, Any]", value).items()):
+        for place, (key, member) in enumerate(cast("dict[object, Any]", value).items()):
             yield f"{',' * bool(place)}{printable_json(str(key)[:limit])}:"
             yield from _pieces(member, limit)
         yield "}"

@@ -35,12 +35,13 @@ __all__ = [
     "find_entities",
     "read_timeline",
     "stream_types",
-    "timeline_event",
+    "timeline_events",
     "version_at",
     "workflow_names",
 ]
 
 _IDS_AT_ONCE: Final = 10_000
+_PROBED_AT_ONCE: Final = 1_000
 
 
 class EntityTypeCount(msgspec.Struct, frozen=True):
@@ -102,11 +103,24 @@ async def stream_types(store: Store) -> set[str]:
 async def count_entities(store: Store) -> list[EntityTypeCount]:
     """Counts the entities of each type. Workflow runs, schedules and limits are left out."""
     workflows, counts = await workflow_names(store), await browser_of(store).count_streams()
+    declared = await stream_types(store)
     return [
         EntityTypeCount(type, count)
         for type, count in sorted(counts.items())
-        if type not in workflows and not type.startswith("actorkit.")
+        if type not in workflows
+        and not type.startswith("actorkit.")
+        and (type in declared or await _has_events(store, type))
     ]
+
+
+async def _has_events(store: Store, type: str) -> bool:
+    """A workflow that never had a run is not declared in the journal, but a rejected call to it leaves a stream."""
+    after = ""
+    while rows := await find_entities(store, type, after=after, limit=_PROBED_AT_ONCE):
+        if any(row.version for row in rows):
+            return True
+        after = rows[-1].id
+    return False
 
 
 async def entity_ids(store: Store, type: str) -> AsyncIterator[list[str]]:
@@ -146,12 +160,10 @@ async def read_timeline(
     """
     first = max(version - events, 0)
     found = await store.read_stream(entity, after=first, limit=max(version - first, 1))
-    records, timeline = [each for each in found if each.sequence <= version], Timeline([])
+    records = [each for each in found if each.sequence <= version]
+    timeline = Timeline(await timeline_events(records, entity_type))
     if found and found[0].sequence > first + 1:
         timeline.kept_from, timeline.is_removed = found[0].sequence, not records
-    for record in records:
-        timeline.events.append(timeline_event(record, entity_type))
-        await asyncio.sleep(0)
     if entity_type is None or timeline.is_removed:
         return timeline
     try:
@@ -202,10 +214,14 @@ def apply_record(entity_type: EntityType, state: Any, record: Recorded) -> None:
     entity_type.fold(state, record.stream, [event], record.sequence - 1)
 
 
-def timeline_event(record: Recorded, entity_type: EntityType | None) -> TimelineEvent:
-    """Describes a record. Its fields are shown as stored if the class is missing or cannot decode them."""
-    time, metadata = time_of(record.time_us), decode_metadata(record.metadata)
-    return TimelineEvent(record.sequence, time, record.type, _fields(record, entity_type), metadata, record.key)
+async def timeline_events(records: list[Recorded], entity_type: EntityType | None) -> list[TimelineEvent]:
+    """Describes records. Their fields are shown as stored if the class is missing or cannot decode them."""
+    events: list[TimelineEvent] = []
+    for each in records:
+        time, metadata = time_of(each.time_us), decode_metadata(each.metadata)
+        events.append(TimelineEvent(each.sequence, time, each.type, _fields(each, entity_type), metadata, each.key))
+        await asyncio.sleep(0)
+    return events
 
 
 def _fields(record: Recorded, entity_type: EntityType | None) -> Any:

@@ -40,7 +40,7 @@ def _with_text_keys(value: Any) -> Any:
     if isinstance(value, dict):
         pairs = cast("dict[object, Any]", value).items()
         return {key if isinstance(key, str) else str(key): _with_text_keys(each) for key, each in pairs}
-    return [_with_text_keys(each) for each in cast("list[Any]", value)] if isinstance(value, list) else value
+    return [_with_text_keys(each) for each in cast("list[object]", value)] if isinstance(value, list) else value
 
 
 def time_of(time_us: int) -> datetime:

@@ -12,7 +12,14 @@ from actorkit.console.rendering import url
 from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
 from actorkit.journal.protocols import Store
 from actorkit.persistence.history import plain
-from actorkit.queries.entities import Timeline, find_entities, read_timeline, timeline_event, version_at, workflow_names
+from actorkit.queries.entities import (
+    Timeline,
+    find_entities,
+    read_timeline,
+    timeline_events,
+    version_at,
+    workflow_names,
+)
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
 from actorkit.workflow.history import RunHistory
@@ -78,7 +85,7 @@ async def entity(page: Page) -> web.Response:
     if is_part:
         return page.render("entity_state.html", **values)
     later = await store.read_stream(name, after=version, limit=_LATER_EVENTS)
-    later_events = [timeline_event(record, entity_type) for record in later]
+    later_events = await timeline_events(later, entity_type)
     return page.render("entity.html", later=later_events, pending=pending, most=_PENDING_MAX, step=_EVENTS, **values)
 
 

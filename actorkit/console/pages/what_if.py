@@ -15,7 +15,7 @@ from actorkit.console.tree import tree_of
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
-from actorkit.queries.entities import TimelineEvent, timeline_event, version_at
+from actorkit.queries.entities import TimelineEvent, timeline_events, version_at
 from actorkit.queries.what_if import Edit, checked_edits, what_if
 
 __all__ = ["ROUTES"]
@@ -42,7 +42,7 @@ async def show(page: Page) -> web.Response:
     if at is None:
         at = edits[-1].version if edits else newest
     first = max(min(at - _EVENTS // 2, newest - _EVENTS), 0)
-    events = [timeline_event(each, entity_type) for each in await store.read_stream(name, after=first, limit=_EVENTS)]
+    events = await timeline_events(await store.read_stream(name, after=first, limit=_EVENTS), entity_type)
     draft = _draft(page, at, entity_type, events)
     if page.request.method == "POST" and draft is not None:
         try:
