@@ -34,7 +34,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.draining import drained
-from actorkit.operations.guard import checked_access
+from actorkit.operations.guard import Access, checked_access
 from actorkit.operations.port import Handler, OperationsPort
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
@@ -206,7 +206,9 @@ class ActorSystem:
         self._tls = tls
         self._labels = {} if labels is None else labels
         self._operations = os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations
-        self._access = checked_access(operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local")
+        self._access: Access = checked_access(
+            operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local"
+        )
         self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):
             raise ConfigurationError(

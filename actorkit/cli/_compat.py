@@ -188,6 +188,8 @@ def _by_address(command: click.Command, former: Callable[..., Awaitable[None]], 
         instead = f"actorkit {command.name} {'NAME ' if takes_a_name else ''}--journal URL"
         click.echo(f"DeprecationWarning: {deprecation('Passing the address of a node', f'use {instead}')}", err=True)
         url, headers = (node if "://" in node else f"http://{node}").rstrip("/"), _authorization(token_file)
+        # This form means whichever node has the address. A node takes aiohttp's own name for `drain NAME` of 0.2.0.
+        headers["User-Agent"] = "actorkit"
 
         async def run() -> None:
             async with aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(_ANSWER_S)) as session:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 import click
 import msgspec
@@ -21,6 +21,7 @@ from actorkit.persistence.history import HistoryEntry, plain, read_history, read
 from actorkit.persistence.known_forms import modules_of
 from actorkit.queries.changes import Change, changes
 from actorkit.queries.entities import entity_ids, version_at
+from actorkit.queries.values import decoded
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
 
@@ -88,11 +89,13 @@ def history(
         only_changes = not as_json and at is None
 
     async def show(store: Store) -> None:
-        if not await store.read_stream(entity, after=0, limit=1):
+        if not (first := await store.read_stream(entity, after=0, limit=1)):
             raise click.ClickException(
                 f"The journal has no events of {entity}. Give the entity as TYPE/ID; `actorkit journal stats` lists "
-                "the types."
+                "the types. Retention may also have removed the events."
             )
+        if first[0].sequence > 1:
+            click.echo(f"Retention has removed the events before version {first[0].sequence}.", err=True)
         type, forms = PersistenceId.parse(entity).type, await store.read_forms()
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
@@ -151,16 +154,16 @@ def _of_a_run(name: str, value: Any) -> Any:
             return str(stored_refusal(data))
         if name == "outcomes":
             return [_outcome(each) for each in decode_outcomes(data)]
-        return plain(msgspec.msgpack.decode(data))
+        return decoded(data)
     except (*UNDECODABLE, TypeError):
-        # A piece of something large, or a map that needs its declaration.
-        return f"{len(data):,} bytes"
+        # A piece of something large.
+        return f"<{len(data):,} bytes, cannot be decoded>"
 
 
 def _outcome(outcome: StepOutcome) -> dict[str, Any]:
     if outcome.refusal:
         return {"step": outcome.name, "refusal": str(stored_refusal(outcome.refusal))}
-    return {"step": outcome.name, "reply": plain(msgspec.msgpack.decode(outcome.reply)) if outcome.reply else None}
+    return {"step": outcome.name, "reply": decoded(outcome.reply) if outcome.reply else None}
 
 
 def _for_programs(entry: HistoryEntry, changed: list[Change] | None) -> str:
@@ -169,8 +172,11 @@ def _for_programs(entry: HistoryEntry, changed: list[Change] | None) -> str:
     return printable_json({**msgspec.to_builtins(msgspec.structs.replace(entry, state=None)), "changes": changed})
 
 
-def _named(values: dict[str, Any]) -> str:
-    return ", ".join(f"{name}={value!r}" for name, value in values.items())
+def _named(values: Any) -> str:
+    """The fields of a struct. One that is declared ``array_like`` has only their values."""
+    if not isinstance(values, dict):
+        return ", ".join(map(repr, values))
+    return ", ".join(f"{name}={value!r}" for name, value in cast("dict[str, Any]", values).items())
 
 
 def _for_people(entry: HistoryEntry, changed: list[Change] | None) -> str:

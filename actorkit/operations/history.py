@@ -27,17 +27,21 @@ async def history_page(
 ) -> bytes:
     """The events after version ``after``, and whether more follow. Raises what ``read_history`` raises."""
     loop, events, size_bytes, last = asyncio.get_running_loop(), list[msgspec.Raw](), 0, after
-    entries = read_history(store, stream, entity_type, after=after, limit=_PAGE_EVENTS, shown=lambda state: state)
+    # Loading a huge snapshot would block the loop, for states that are then omitted.
+    snapshots = [] if entity_type is None else await store.load_snapshots(stream, max_sequence=after, limit=1)
+    is_huge = any(len(snapshot.payload) > _ENTRY_MAX_BYTES for snapshot in snapshots)
+    folded = None if is_huge else entity_type
+    entries = read_history(store, stream, folded, after=after, limit=_PAGE_EVENTS, shown=lambda state: state)
     try:
         async for entry in entries:
             # The state belongs to this request, and does not change until the next entry is read.
-            encoded, is_whole = await loop.run_in_executor(executor, _encoded, entry)
+            encoded, is_oversized = await loop.run_in_executor(executor, _encoded, entry, is_huge)
             size_bytes += len(encoded)
-            if events and (size_bytes > _PAGE_MAX_BYTES or not is_whole):
-                break
-            events.append(msgspec.Raw(encoded))
-            last = entry.version
-            if size_bytes > _PAGE_MAX_BYTES or not is_whole:
+            is_full = is_oversized or size_bytes > _PAGE_MAX_BYTES
+            if not (is_full and events):
+                events.append(msgspec.Raw(encoded))
+                last = entry.version
+            if is_full:
                 break
     finally:
         if isinstance(entries, AsyncGenerator):
@@ -46,11 +50,11 @@ async def history_page(
     return msgspec.json.encode({"events": events, "more": more})
 
 
-def _encoded(entry: HistoryEntry) -> tuple[bytes, bool]:
-    """An entry as JSON, and whether it is whole. One that is too large names its missing parts in ``omitted``."""
+def _encoded(entry: HistoryEntry, is_huge: bool) -> tuple[bytes, bool]:
+    """An entry as JSON, and whether it was found too large. Such an entry names its missing parts in ``omitted``."""
     shown: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(entry, state=None))
     omitted: list[str] = []
-    if entry.state is not None and _stored_bytes(entry.state) > _ENTRY_MAX_BYTES:
+    if is_huge or (entry.state is not None and _stored_bytes(entry.state) > _ENTRY_MAX_BYTES):
         omitted.append("state")
     elif entry.state is not None:
         shown["state"] = plain(entry.state)
@@ -60,7 +64,7 @@ def _encoded(entry: HistoryEntry) -> tuple[bytes, bool]:
             omitted.append(name)
             del shown[name]
             encoded = msgspec.json.encode({**shown, "omitted": omitted})
-    return encoded, not omitted
+    return encoded, bool(omitted) and not is_huge
 
 
 def _stored_bytes(state: Any) -> int:

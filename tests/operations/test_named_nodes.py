@@ -1,0 +1,156 @@
+"""A request reaches only the node that it is meant for.
+
+One machine cannot bind a port twice. So node b only announces the address of node a, as it would from another machine.
+"""
+
+import asyncio
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from urllib.parse import quote
+
+import pytest
+from click.testing import CliRunner
+
+from actorkit.cli.main import main
+from actorkit.errors import ConfigurationError
+from actorkit.operations import members_of, port
+from actorkit.queries.cluster import ClusterActivity, drain_node
+from tests.compatibility.history import PROJECT, unpack_release
+from tests.console.kit import until
+from tests.operations.notes import ask, node
+
+
+@pytest.fixture
+def drains(monkeypatch):
+    """The names of the nodes that have accepted a drain. They do not end this process."""
+    names = []
+
+    def end_process(leave, _):
+        names.append(leave.__self__.node.name)
+        return asyncio.sleep(0)
+
+    monkeypatch.setattr(port, "end_process", end_process)
+    return names
+
+
+async def member(system, name):
+    async def find():
+        return next((each for each in members_of(system.members).members if each.name == name), None)
+
+    return await until(find)
+
+
+async def test_another_node_at_the_address_is_neither_drained_nor_measured(tmp_path, drains):
+    async with node(tmp_path, name="a") as a, node(tmp_path, name="b", operations="", labels={"operations": a.address}):
+        store, b = a.system.store, await member(a.system, "b")
+        with pytest.raises(ConfigurationError, match=r"address of node b\. This is node a.*SIGTERM"):
+            await drain_node(store, b)
+        activity = ClusterActivity(store)
+        await activity.refresh([b])
+        assert activity.nodes[b.incarnation].newest is None
+        assert activity.nodes[b.incarnation].problem
+        assert (await ask(a.address, "/nodes/b/cluster/drain", a.bearer, "POST")).status == 421
+        # What the command of 0.2.0 sends.
+        assert (await ask(a.address, "/cluster/drain", a.bearer, "POST")).status == 409
+        assert drains == []
+        assert (await ask(a.address, "/cluster/drain", {**a.bearer, "User-Agent": "curl/8"}, "POST")).status == 200
+        assert drains == ["a"]
+
+
+async def test_a_restarted_node_is_not_taken_for_the_one_before(tmp_path, drains):
+    async with node(tmp_path, name="a") as first:
+        before = await member(first.system, "a")
+    async with node(tmp_path, name="a") as second:
+        stale = type(before)(before.name, before.incarnation, "", "", second.address, "up")
+        with pytest.raises(ConfigurationError, match=second.system.node.incarnation):
+            await drain_node(second.system.store, stale)
+        assert drains == []
+        assert (await ask(second.address, "/cluster/drain", second.bearer, "POST")).status == 200
+        assert drains == ["a"]
+
+
+async def test_a_node_of_another_journal_is_not_drained(tmp_path, drains):
+    (tmp_path / "other").mkdir()
+    async with (
+        node(tmp_path / "other", name="a") as other,
+        node(tmp_path, name="a", operations="", labels={"operations": other.address}) as own,
+    ):
+        with pytest.raises(ConfigurationError, match="does not accept this journal's token"):
+            await drain_node(own.system.store, await member(own.system, "a"))
+    assert drains == []
+
+
+async def test_any_name_can_be_given_in_the_path(tmp_path, drains):
+    name = "eu/west {1}%\n"
+    async with node(tmp_path, name=name) as it:
+        answer = await ask(it.address, f"/nodes/{quote(name, '')}/cluster/drain", it.bearer, "POST")
+    assert (answer.json, drains) == ({"status": "leaving"}, [name])
+
+
+@pytest.mark.slow
+async def test_the_commands_tell_nodes_apart(tmp_path, drains):
+    def actorkit(*arguments):
+        arguments = [*arguments, "--journal", f"sqlite:///{tmp_path}/notes.db"]
+        return asyncio.to_thread(CliRunner().invoke, main, arguments, env={"COLUMNS": "250"})
+
+    async with (
+        node(tmp_path, name="a") as a,
+        node(tmp_path, name="b", operations="", labels={"operations": a.address}),
+        node(tmp_path, name="a", owns=False) as twin,
+    ):
+        await member(a.system, "b")
+        (row,) = (line for line in (await actorkit("top", "--once", "--every-s", "0.5")).stdout.split("│ b ")[1:])
+        assert "another process answers" in row
+        assert twin.system.node.incarnation in (await actorkit("drain", "a")).stderr
+        assert drains == []
+        assert (await actorkit("drain", twin.system.node.incarnation, "--no-wait")).exit_code == 0
+        assert drains == ["a"]
+
+
+NODE = """
+import asyncio, sys
+from actorkit import ActorSystem, run
+
+async def main(name, console, announced=""):
+    port = {"operations": "", "labels": {"operations": announced}} if announced else {"operations": "127.0.0.1:0"}
+    async with ActorSystem("sqlite:///notes.db", name=name, shards=2, console=console, **port) as system:
+        print(system.clustering.cluster.myself.labels["operations"], flush=True)
+        await asyncio.sleep(300)
+
+run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("command", "console"), [("new", "on"), ("new", "off"), ("0.2.0", "on")])
+def test_drain_stops_the_right_node_during_an_upgrade(tmp_path, command, console):
+    releases = [unpack_release("e6edec2", tmp_path / "e6edec2"), PROJECT]
+    nodes, client = releases if command == "new" else reversed(releases)
+
+    def python(release, *arguments):
+        env = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
+        env["PYTHONPATH"] = str(release)
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE if arguments[0] == "-m" else None}
+        started = subprocess.Popen([sys.executable, *arguments], cwd=tmp_path, env=env, text=True, **pipes)
+        running.enter_context(started)
+        running.callback(started.kill)
+        return started
+
+    def drain(name):
+        done = python(client, "-m", "_actorkit_main", "drain", name, "--no-wait", "--journal", "sqlite:///notes.db")
+        return "".join(done.communicate(timeout=100))
+
+    with ExitStack() as running:
+        a = python(nodes, "-c", NODE, "a", console)
+        b = python(nodes, "-c", NODE, "b", console, a.stdout.readline().strip())
+        b.stdout.readline()
+        refusal = {"on": "It is node a", "off": "both have the address"} if command == "new" else {"on": "status 409"}
+        assert refusal[console] in drain("b")
+        if (command, console) != ("new", "on"):
+            b.terminate()
+            b.wait(100)
+        assert a.poll() is None
+        assert drain("a") == "a is leaving\n"
+        assert a.wait(100) == 0

@@ -1,0 +1,138 @@
+"""The nginx configurations of the manual, with a real nginx in front of a real node."""
+
+import asyncio
+import os
+import re
+import shutil
+import socket
+from contextlib import asynccontextmanager
+from pathlib import Path
+from urllib.parse import quote
+
+import aiohttp
+import pytest
+
+from tests.console.kit import until
+from tests.operations.notes import PRIVATE, Note, ask, node
+
+pytestmark = pytest.mark.slow
+
+DOCS = Path(__file__).parents[2] / "docs"
+BLOCK = re.compile(r"```nginx\n(.*?)```", re.DOTALL)
+MANUAL = [block for page in sorted(DOCS.rglob("*.md")) for block in BLOCK.findall(page.read_text())]
+BARE = "location / { proxy_pass http://127.0.0.1:9180; %s }"
+CARELESS = [
+    BARE % "",
+    BARE % "proxy_set_header Host $http_host;",
+    BARE % "proxy_set_header Host $host;",
+    BARE % "proxy_set_header Host $host; proxy_http_version 1.1;",
+]
+"""Common configurations without X-Forwarded-For, which the port still tells from a local client."""
+SERVER = """
+daemon off; master_process off; pid nginx.pid; events {}
+http {
+    access_log off;
+    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+    %s
+    server { listen 127.0.0.1:%d; %s }
+}
+"""
+PATHS = (
+    "/console",
+    "/console/entity?id=port-note/a",
+    "/console/../entities/port-note/a",
+    "/console/static/../entity?id=port-note/a",
+    "/console/static/%2e%2e/%2e%2e/entities/port-note/a",
+    "/health/../entities/port-note/a",
+    "/entities/port-note",
+    "/entities/port-note/a",
+    "/metrics",
+    "/cluster/members",
+)
+DISGUISES = (
+    {},
+    {"Host": "localhost"},
+    {"Host": "localhost:9180", "X-Forwarded-For": "127.0.0.1"},
+    {"Host": "127.0.0.1:9180", "X-Forwarded-For": "", "Connection": "X-Forwarded-For"},
+)
+
+
+@asynccontextmanager
+async def nginx(directory, block, upstream, outer=""):
+    """Yields the address of an nginx that has ``block`` in its server, and ``outer`` around it."""
+    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
+    if program is None:
+        pytest.skip("nginx is not on the PATH")
+    assert "127.0.0.1:9180" in block
+    # The port stays reserved: a bound socket that does not listen lets nginx bind it too.
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        port, prefix = reserved.getsockname()[1], directory / "nginx"
+        prefix.mkdir()
+        (prefix / "nginx.conf").write_text(SERVER % (outer, port, block.replace("127.0.0.1:9180", upstream)))
+        started = await asyncio.create_subprocess_exec(program, "-p", prefix, "-c", "nginx.conf", "-e", "stderr")
+
+        async def listens():
+            assert started.returncode is None
+            return (prefix / "nginx.pid").exists()
+
+        try:
+            await until(listens)
+            yield f"127.0.0.1:{port}"
+        finally:
+            if started.returncode is None:
+                started.kill()
+            await started.wait()
+
+
+async def assert_closed(address):
+    for path in PATHS:
+        for headers in DISGUISES:
+            for version in (aiohttp.HttpVersion10, aiohttp.HttpVersion11):
+                answer = await ask(address, path, headers, version=version)
+                assert answer.status in (303, 401, 403, 404), (path, headers)
+                assert PRIVATE not in answer.text
+
+
+def test_the_manual_has_both_configurations():
+    assert [block.split()[1] for block in MANUAL] == ["/console", "/"]
+
+
+@pytest.mark.parametrize("outer", ["", "proxy_http_version 1.1;"])
+@pytest.mark.parametrize("block", MANUAL, ids=["console", "all"])
+async def test_the_manuals_proxy_shows_data_only_with_the_token(tmp_path, block, outer):
+    async with node(tmp_path) as it, nginx(tmp_path, block, it.address, outer) as proxy:
+        await it.system.get(Note, "a").write(PRIVATE)
+        await assert_closed(proxy)
+        # A browser on an unusual port, behind a password prompt of the proxy.
+        browser = {"Host": "ops.test:8443", "Origin": "https://ops.test:8443", "Authorization": "Basic YTpi"}
+        page = "/console/entity?id=port-note/a"
+        assert (await ask(proxy, (await ask(proxy, page, browser)).headers["Location"], browser)).status == 200
+        form = {"name": "ann", "token": it.token, "next": page}
+        signed_in = await ask(proxy, "/console/sign-in", browser, "POST", data=form)
+        assert (signed_in.headers["Location"], "Secure" in signed_in.headers["Set-Cookie"]) == (page, True)
+        cookie = {"Cookie": signed_in.headers["Set-Cookie"].partition(";")[0]}
+        assert PRIVATE in (await ask(proxy, page, browser | cookie)).text
+        assert (await ask(proxy, "/metrics", it.bearer)).status == (404 if "location /console" in block else 200)
+
+
+async def test_odd_ids_pass_through_the_proxy(tmp_path):
+    async with node(tmp_path) as it, nginx(tmp_path, MANUAL[1], it.address) as proxy:
+        for id in ("/a//b", "%", "%2F", "a\x1c|b", "a,b c\n"):
+            await it.system.get(Note, id).write(id)
+            answer = await ask(proxy, f"/entities/port-note/{quote(id, '')}", it.bearer)
+            assert [event["state"] for event in answer.json["events"]] == [{"text": id}]
+
+
+@pytest.mark.parametrize(
+    ("block", "access"),
+    [*((block, "local") for block in CARELESS), (BARE % "proxy_http_version 1.1;", "token")],
+)
+async def test_a_proxy_that_adds_no_header_shows_nothing(tmp_path, block, access):
+    # Newer versions of nginx speak HTTP/1.1 by default.
+    outer = "proxy_http_version 1.0;"
+    async with node(tmp_path, operations_access=access) as it, nginx(tmp_path, block, it.address, outer) as proxy:
+        await it.system.get(Note, "a").write(PRIVATE)
+        await assert_closed(proxy)
+        assert PRIVATE in (await ask(proxy, "/entities/port-note/a", it.bearer)).text
