@@ -257,10 +257,11 @@ def drop_snapshots(url: str, type: str) -> None:
 @journal.command("pack-gaps")
 @only_journal_url
 def pack(url: str) -> None:
-    """Store the gaps that retention leaves between archived records as bitmaps.
+    """Pack the gaps between archived records.
 
-    From then on, `journal archive` packs new gaps too, and release 0.2.0 cannot open the journal. A journal that a
-    later release has created does not need this command. Nodes may keep running.
+    Each gap that retention has left there then takes a few bits instead of a row. From then on,
+    `journal archive` packs new gaps too, and release 0.2.0 cannot open the journal. A journal that a later
+    release has created does not need this command. Nodes may keep running.
     """
 
     async def work(store: Store) -> None:

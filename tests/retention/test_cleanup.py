@@ -10,7 +10,21 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from actorkit import ActorSystem, PersistentActor, Rejected, Run, SystemSettings, command, published, query, workflow
+from actorkit import (
+    ActorSystem,
+    Event,
+    PersistentActor,
+    Rejected,
+    Run,
+    State,
+    SystemSettings,
+    applies,
+    command,
+    field,
+    published,
+    query,
+    workflow,
+)
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import archive_of
@@ -20,23 +34,33 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
 from actorkit.queries.entities import count_entities, entity_ids, find_entities, version_at
 from tests.replication.kit import cli
-from tests.retention.kit import MovableClock, Notebook, Noted, Notes, faults_of
+from tests.retention.kit import MovableClock, Notebook, faults_of
 
 REFERENCE = Path(__file__).parents[2] / "docs/reference/journals.md"
 SNAPSHOTTING = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2))
 
 
-class Draft(PersistentActor[Notes, Noted], name="cleanup.draft", keep_deleted=timedelta(days=7)):
+class Drafted(Event, name="cleanup.drafted"):
+    text: str
+
+
+class Lines(State):
+    texts: list[str] = field(default_factory=list)
+
+    @applies(Drafted)
+    def drafted(self, event: Drafted) -> None:
+        self.texts.append(event.text)
+
+
+class Draft(PersistentActor[Lines, Drafted], name="cleanup.draft", keep_deleted=timedelta(days=7)):
     @command
     def note(self, text: str, times: int = 1) -> int:
-        self.emit(*[Noted(text)] * times)
+        self.emit(*[Drafted(text)] * times)
         self.remind("stale", self.close(), after=timedelta(days=1000))
         return self.version
 
     @command
-    def close(self, tell: str = "") -> None:
-        if tell:
-            self.send(self.get(Notebook, tell).close(regret=True))
+    def close(self) -> None:
         self.delete()
 
     @command
@@ -53,12 +77,12 @@ class Draft(PersistentActor[Notes, Noted], name="cleanup.draft", keep_deleted=ti
         return len(self.state.texts)
 
 
-class DraftSizes(Table, name="cleanup_sizes", entity=Draft):
+class DraftSizes(Table, name="cleanup_sizes"):
     draft: str = key()
     notes: int = 0
 
-    @on(Noted)
-    def noted(self, event: Noted) -> None:
+    @on(Drafted)
+    def noted(self, event: Drafted) -> None:
         self.notes += 1
 
 
@@ -234,11 +258,58 @@ async def test_a_table_that_lags_behind_keep_deleted_ends_up_right(tmp_path):
         assert await rows(system) == [("reused", 1)]
 
 
+@pytest.mark.asyncio
+async def test_an_id_that_is_used_again_during_the_removal_loses_nothing(journal):
+    clock, ids = MovableClock(), [f"d{n}" for n in range(10)]
+    async with node(journal, clock) as system:
+        drafts = [system.get(Draft, id) for id in ids]
+        await asyncio.gather(*(draft.note.options(idempotency_key="k")("old", 120) for draft in drafts))
+        for _ in range(2):
+            await asyncio.gather(*(draft.close() for draft in drafts))
+    async with node(journal, clock) as system:
+
+        async def reuse():
+            return [await system.get(Draft, id).note.options(idempotency_key="k")("new") for id in ids]
+
+        await system.served()
+        clock.skip(days=8)
+        assert (await asyncio.gather(system.retention.sweep(), reuse()))[1] == [123] * 10
+    async with node(journal, clock) as system:
+        assert [await system.get(Draft, id).read() for id in ids] == [(["new"], 123)] * 10
+        assert len(await system.store.read_log(0, after=0, limit=100)) == 20
+        assert await faults_of(system.store) == []
+
+
+@pytest.mark.asyncio
+async def test_archived_events_and_outcomes_are_removed_too(database, tmp_path):
+    clock = MovableClock()
+
+    async def archive(system):
+        await archive_journal(system.store, to=tmp_path / "cold", older_than=timedelta(days=2), now=now(clock))
+
+    async with node(database.url, clock) as system:
+        await system.get(Draft, "d").note.options(idempotency_key="k")("old", 5)
+        await system.get(Draft, "d").close()
+        for id, request in [("d", "a"), ("d", "b"), ("never", "a"), ("never", "b")]:
+            with pytest.raises(Rejected):
+                await system.get(Draft, id).check.options(idempotency_key=request)()
+        clock.skip(days=3)
+        await archive(system)
+        await later(system, clock, days=5)
+        await archive(system)
+        assert [each.type for each in await system.store.read_log(0, after=0, limit=99)] == ["actorkit.Deleted"]
+        assert await faults_of(system.store) == []
+        rows = await database.rows()
+        assert (rows["stream"], rows["record"], rows["archived"]) == (1, 1, 1)
+    async with node(database.url, clock) as system:
+        assert await system.get(Draft, "d").note("new") == 7
+
+
 @pytest.mark.parametrize("period", [7, timedelta(0), "7d"])
 def test_keep_deleted_must_be_a_period(period):
     with pytest.raises(DeclarationError, match="Give a timedelta of at least one second"):
 
-        class Wrong(PersistentActor[Notes, Noted], keep_deleted=period):
+        class Wrong(PersistentActor[Lines, Drafted], keep_deleted=period):
             pass
 
 

@@ -1,0 +1,147 @@
+"""Gaps between archived records are packed into bitmaps, and every reader sees the same gaps as before."""
+
+import asyncio
+import random
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+
+import msgspec
+import pytest
+
+from actorkit import ActorSystem, Run, workflow
+from actorkit.errors import ConfigurationError
+from actorkit.journal import packed_gaps
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.copying import copy_journal
+from actorkit.journal.packed_gaps import WINDOW, pack_gaps
+from actorkit.journal.removal import Gap, Gaps, Removal, gaps_in
+from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.urls import journal_from_url
+from actorkit.testing.contract.kit import some_append, take_shards
+from tests.compatibility.history import unpack_release
+from tests.compatibility.test_features import OLD_NODE, old
+from tests.replication.kit import cli
+from tests.retention.kit import MovableClock, Notebook, faults_of
+from tests.retention.test_cleanup import database, later, node, now  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.asyncio
+
+
+@workflow(name="packing.order", keep=timedelta(days=1))
+async def order(run: Run) -> None:
+    await run.get(Notebook, "n").note(run.id)
+
+
+async def a_month(system, clock, month, cold):
+    for n in range(40):
+        await system.get(order, f"{month}-{n}")()
+    await later(system, clock, days=30)
+    await archive_journal(system.store, to=cold, older_than=timedelta(days=2), now=now(clock))
+
+
+async def test_removed_runs_leave_no_row_between_archived_records(database, tmp_path):  # noqa: F811
+    clock = MovableClock()
+    async with node(database.url, clock) as system:
+        for month in range(2):
+            await a_month(system, clock, month, tmp_path / "cold")
+            rows = await database.rows()
+            assert (rows["gap"], rows["gap_page"]) == (1, 1)
+        assert await faults_of(system.store) == []
+    source, copy = journal_from_url(database.url), SqliteJournal(tmp_path / "copy.db")
+    await source.open(None)
+    try:
+        assert await copy_journal(source, copy, in_use=False, progress=lambda *_: None)
+    finally:
+        await source.close()
+        await copy.close()
+    async with node(copy, clock) as system:
+        assert await faults_of(system.store) == []
+        assert len(await system.get(Notebook, "n").read()) == 80
+
+
+async def test_a_journal_of_an_earlier_release_is_packed_only_on_request(tmp_path):
+    clock, file = MovableClock(), tmp_path / "journal.db"
+    async with node(f"sqlite:///{file}", clock) as system:
+        with closing(sqlite3.connect(file)) as db, db:
+            db.execute("DELETE FROM meta WHERE name = 'packs_gaps'")
+        await a_month(system, clock, 0, tmp_path / "cold")
+        assert "packing" not in await system.store.features()
+        assert (await cli("journal", "pack-gaps", f"sqlite:///{file}")).output == "Packed 40 gaps.\n"
+        assert await faults_of(system.store) == []
+
+
+async def test_packing_waits_for_the_nodes_of_release_0_2_0(tmp_path):
+    store, record = SqliteJournal(tmp_path / "journal.db"), msgspec.msgpack.encode(([None] * 10, {}))
+
+    async def heartbeats():
+        while True:
+            await store.announce("old#1", record)
+            await asyncio.sleep(0.02)
+
+    await store.open(1)
+    await store.announce("old#1", record, joins=True)
+    beating = asyncio.create_task(heartbeats())
+    try:
+        await store.use_feature("retention")
+        with pytest.raises(ConfigurationError, match=r"cannot use packing yet.*old#1"):
+            await pack_gaps(store, {}, turn_on=True)
+    finally:
+        beating.cancel()
+        await asyncio.gather(beating, return_exceptions=True)
+        await store.close()
+
+
+async def test_packed_gaps_agree_with_a_model(database, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(packed_gaps, "_ROWS_MIN", 3)
+    rng, store, head = random.Random(1), journal_from_url(database.url), WINDOW + 300
+    removed: dict[int, int] = {}
+
+    def positions(gaps, after, until):
+        return {n: gap.epoch for gap in gaps for n in range(max(gap.first, after + 1), min(gap.last, until) + 1)}
+
+    await store.open(2)
+    try:
+        await store.use_feature("retention")
+        await take_shards(store, [1])
+        await store.append([some_append(0, *[b"x"] * head, shard=1)])
+        for _ in range(8):
+            for _ in range(20):
+                first = rng.choice([rng.randrange(1, 200), rng.randrange(WINDOW - 100, WINDOW + 200)])
+                last = first + rng.randrange(4)
+                gap = Gap(1, first, last, 1)
+                is_new = removed.keys().isdisjoint(range(first, last + 1))
+                assert await store.remove_records([Removal(1, 1, "pool/a", head, (gap,), 0)]) == [is_new]
+                removed |= positions([gap] * is_new, 0, head)
+            await pack_gaps(store, {1: rng.choice([150, WINDOW + 100, head])})
+            for after, length in [(0, head), *((rng.choice([*removed]) - 2, rng.randrange(1, 9)) for _ in range(15))]:
+                gaps = (await gaps_in(store, {0: (0, head), 1: (after, after + length)})).all
+                assert gaps == Gaps(sorted(gaps)).within(1, after, after + length)
+                wanted = {n: epoch for n, epoch in removed.items() if after < n <= after + length}
+                assert positions(gaps, after, after + length) == wanted
+        assert (await database.rows())["gap_page"] == 2
+        copied = []
+        while page := await store.read_rows("gap", after=copied[-1][:1] if copied else (0,), limit=7):
+            copied += page
+        start = 1 << 40
+        assert [n - start for last, first, _ in copied for n in range(first, last + 1)] == sorted(removed)
+    finally:
+        await store.close()
+
+
+@pytest.mark.slow
+async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):  # noqa: F811
+    released, store = unpack_release("e6edec2", tmp_path / "released"), journal_from_url(database.url)
+    await store.open(1)
+    try:
+        async with old(released, OLD_NODE, database.url) as process:
+            assert process.ready, process.said
+            async with ActorSystem(database.url, entities=[Notebook], owns=False) as system:
+                assert len(system.members) == 2
+                with pytest.raises(ConfigurationError, match="cannot use packing yet"):
+                    await pack_gaps(store, {}, turn_on=True)
+        await pack_gaps(store, {}, turn_on=True)
+    finally:
+        await store.close()
+    async with old(released, OLD_NODE, database.url) as process:
+        assert b"uses packing" in process.said
