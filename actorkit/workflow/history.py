@@ -281,7 +281,7 @@ class RunHistory(
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
-    __is_absent__ = staticmethod(_is_absent)
+    __is_absent__: ClassVar[Any] = staticmethod(_is_absent)
 
     # ------------------------------------------------------------------------------------------------ asked by anybody
 
