@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Run, workflow
+from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError
 from actorkit.journal import packed_gaps
 from actorkit.journal.archive import archive_journal
@@ -21,7 +22,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
 from tests.compatibility.test_features import OLD_NODE, old
-from tests.replication.kit import cli
+from tests.replication.kit import cli, until
 from tests.retention.kit import MovableClock, Notebook, faults_of
 from tests.retention.test_cleanup import database, later, node, now  # noqa: F401 - a fixture
 
@@ -137,7 +138,7 @@ async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_ret
         async with old(released, OLD_NODE, database.url) as process:
             assert process.ready, process.said
             async with ActorSystem(database.url, entities=[Notebook], owns=False) as system:
-                assert len(system.members) == 2
+                await until(lambda: [each.status for each in system.members] == [Status.UP] * 2)
                 with pytest.raises(ConfigurationError, match="cannot use packing yet"):
                     await pack_gaps(store, {}, turn_on=True)
         await pack_gaps(store, {}, turn_on=True)
