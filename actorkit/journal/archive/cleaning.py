@@ -44,7 +44,9 @@ class Cleanup(msgspec.Struct):
     records: int = 0
     """The number of removed records in the segments that were replaced."""
     replaced_segments: int = 0
+    """The number of segments that were rewritten, or that left the index."""
     deleted_files: int = 0
+    """The number of replaced files that were deleted."""
     waiting_files: int = 0
     """The number of replaced files that still exist. A later call deletes them."""
     unlisted_files: int = 0
