@@ -82,7 +82,7 @@ class Cleaner:
 
     async def run(self) -> Cleanup:
         """Reports a failure as a problem, because the archiver may lack the permission to list and delete files."""
-        is_wanted = self._delete_unlisted or await self._store.features() != {"archive"}
+        is_wanted = self._delete_unlisted or bool(await self._store.features() - {"archive"})
         try:
             place, instance = await self._index.identity()
             sharing = await Mark(self._files, place, f"{instance} {self._store.generation}", self._now_s).renew()

@@ -107,7 +107,8 @@ class S3Storage:
 
     async def names(self, folder: str) -> list[str]:
         with self._translated():
-            return [each["path"] for each in await obstore.list(self._store, folder).collect_async()]
+            listing = obstore.list(self._store, folder)  # pyright: ignore[reportUnknownMemberType]
+            return [each["path"] for each in await listing.collect_async()]
 
     async def delete(self, name: str) -> None:
         with suppress(FileNotFoundError), self._translated():
