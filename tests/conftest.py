@@ -71,6 +71,9 @@ def steady_entity_classes() -> Iterator[None]:
     """
     if set(map(id, _living())) != _survivors:
         gc.collect()
+        if set(map(id, _living())) <= _survivors:
+            # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
+            gc.freeze()
     kept = _living()
     _survivors.clear()
     _survivors.update(map(id, kept))
