@@ -1,0 +1,19 @@
+"""One model test for the whole system: every feature of one application, under every operation, on real databases.
+
+To add a feature, use it in `application`, say in `model` what it must do, and drive it in `operations`. To add an
+operation, write one function in `operations`. If it leaves something new to read, write one function in `checks`.
+
+| file | job |
+| --- | --- |
+| `application` | a shop that uses every feature, in three releases |
+| `outside` | the services around the shop, which no restore takes back |
+| `model` | what the shop must do, in plain Python |
+| `deployment`, `databases` | the real nodes, projections, command line and databases |
+| `operations` | what customers and operators do, each to the deployment and to the model |
+| `checks` | what must hold after every operation |
+| `machine` | runs operations and checks, as a fixed sequence or as a Hypothesis state machine |
+"""
+
+import pytest
+
+pytest.register_assert_rewrite("tests.system.checks", "tests.system.operations")

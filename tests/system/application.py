@@ -1,0 +1,200 @@
+"""A shop that uses every feature. The parts that change from release to release are in `releases`."""
+
+import asyncio
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any
+
+from actorkit import (
+    Cron,
+    Event,
+    Limit,
+    PersistentActor,
+    Rejected,
+    Rule,
+    Run,
+    Sealed,
+    State,
+    Vault,
+    applies,
+    command,
+    dependency,
+    inject,
+    publish,
+    published,
+    query,
+    step,
+    step_key,
+    workflow,
+)
+from actorkit.projection import AtLeastOnce, Cause, on
+
+BONUS_AFTER_H = 36
+SHIPPING_H = 30
+RETURNS_H = 20
+KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5}
+
+
+class Deposited(Event):
+    cents: int
+    note: str
+
+
+class Withdrawn(Event):
+    cents: int
+
+
+class Registered(Event):
+    address: Sealed[str]
+
+
+class Account(State):
+    cents: int = 0
+    address: Sealed[str] | None = None
+
+    @applies(Deposited)
+    def deposited(self, event: Deposited) -> None:
+        self.cents += event.cents
+
+    @applies(Withdrawn)
+    def withdrawn(self, event: Withdrawn) -> None:
+        self.cents -= event.cents
+
+    @applies(Registered)
+    def registered(self, event: Registered) -> None:
+        self.address = event.address
+
+
+class Shopper(PersistentActor[Account, Deposited | Withdrawn | Registered]):
+    @command
+    def deposit(self, cents: int, note: str) -> int:
+        self.emit(Deposited(cents, note))
+        return self.state.cents
+
+    @command
+    def transfer(self, to: str, cents: int, note: str) -> None:
+        if cents > self.state.cents:
+            raise Rejected("The balance is too low.")
+        self.emit(Withdrawn(cents))
+        self.send(self.get(Shopper, to).deposit(cents, note))
+
+    @command
+    def promise_bonus(self, cents: int, note: str) -> None:
+        self.emit(Withdrawn(0))
+        self.remind("bonus", self.deposit(cents, note), after=timedelta(hours=BONUS_AFTER_H))
+
+    @command
+    def register(self, address: Sealed[str]) -> None:
+        self.emit(Registered(address))
+
+    @command
+    def close(self) -> None:
+        self.delete()
+
+    @query
+    def account(self) -> tuple[int, Sealed[str] | None]:
+        return self.state.cents, self.state.address
+
+    @published
+    def balance(self) -> int:
+        return self.state.cents
+
+
+class Picked(Event):
+    pass
+
+
+class Items(State):
+    count: int = 0
+
+    @applies(Picked)
+    def picked(self, event: Picked) -> None:
+        self.count += 1
+
+
+class ShopBasket(PersistentActor[Items, Picked], keep_deleted=timedelta(hours=12)):
+    """Lives for a moment."""
+
+    @command
+    def pick(self) -> tuple[int, int]:
+        self.emit(Picked())
+        return self.state.count, self.version
+
+    @command
+    def discard(self) -> None:
+        self.delete()
+
+
+@dependency
+async def services() -> Any:
+    raise NotImplementedError("The deployment overrides this with its Outside.")
+
+
+@dependency
+async def keys() -> Vault:
+    raise NotImplementedError("The deployment overrides this with its Vault.")
+
+
+@step
+async def charge(order: str, outside: Any = inject(services)) -> None:
+    outside.act(f"charge {order}", step_key())
+
+
+@step
+async def refund(order: str, outside: Any = inject(services)) -> None:
+    outside.act(f"refund {order}", step_key())
+
+
+@step
+async def thank(order: str, outside: Any = inject(services)) -> None:
+    outside.act(f"thank {order}", step_key())
+
+
+@step
+async def print_out(what: str, outside: Any = inject(services)) -> None:
+    outside.act(f"print {what}", step_key())
+
+
+@step
+async def inspect_goods(order: str, outside: Any = inject(services)) -> bool:
+    publish("inspected")
+    return order not in outside.garbled
+
+
+@step
+async def ship(
+    order: str, address: Sealed[str] | None, outside: Any = inject(services), vault: Vault = inject(keys)
+) -> bool:
+    outside.act(f"ship {order}", step_key())
+    return address is not None and await vault.open(address) is not None
+
+
+@dataclass
+class Approval:
+    granted: bool
+
+
+counter = Limit("shop-counter", total=Rule(at_once=1))
+
+
+@workflow(keep=timedelta(hours=KEEP_H["dispatch"]))
+async def dispatch(run: Run, address: Sealed[str] | None) -> bool:
+    await asyncio.sleep(SHIPPING_H * 3600)
+    return await ship(run.id, address)
+
+
+@workflow(keep=timedelta(hours=KEEP_H["daily_summary"]))
+async def daily_summary(run: Run, tick: datetime) -> None:
+    await print_out(f"summary {tick:%Y-%m-%d}")
+
+
+DAILY = Cron("@daily", overlap="allow").runs(daily_summary)
+
+
+class Receipts(AtLeastOnce, everything=True):
+    def __init__(self, outside: Any) -> None:
+        self.outside = outside
+
+    @on(Deposited)
+    async def deposited(self, event: Deposited, cause: Cause) -> None:
+        self.outside.receipts.append((cause.entity, event.note))

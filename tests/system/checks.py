@@ -1,0 +1,333 @@
+"""What must hold after every operation. The checks run in the order of this file."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import pytest
+import sqlalchemy as sa
+
+from actorkit import ActorkitError, Rejected, Sealed
+from actorkit.limits import read_limit
+from actorkit.projection import ProjectionStopped
+from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
+from actorkit.queries.messages import pending_calls, rejected_messages
+from actorkit.queries.replaying import Replayer
+from actorkit.queries.run_timeline import read_run
+from actorkit.queries.runs import RunFilter, count_runs, matching_runs
+from actorkit.schedules import list_schedules
+from tests.system import application as app
+from tests.system.databases import cli
+from tests.system.deployment import SHARDS, Deployment
+from tests.system.machine import check, eventually
+from tests.system.model import SCHEDULE, Model, Shopper
+
+_WAITS_FOR = {"permit": "signal Permit", "approval": "signal Approval", "timer": "timer"}
+_DELETION_TABLES = "stream", "record", "origin", "link", "archived"
+_UNPACKED_GAPS_MAX = 31
+"""From 32 rows on, the archived gaps of a shard are packed into a bitmap."""
+
+
+async def _opened(real: Deployment, address: Sealed[str] | None) -> str | None:
+    return None if address is None else await real.vault.open(address)
+
+
+# Background work comes to rest where the model does.
+
+
+@eventually
+async def nodes_are_ready(model: Model, real: Deployment) -> None:
+    assert real.outside.failures == []
+    assert [node.system.ready for node in real.nodes] == [None] * len(real.nodes)
+    assert sum(len(node.system.region.served_shards) for node in real.nodes) == real.node.system.store.shards
+
+
+@eventually
+async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
+    listed = {f"{run.workflow}/{run.id}": run async for run in matching_runs(real.node.system.store, RunFilter())}
+    phases = {name: _phase_shown(model, name, run.phase) for name, run in listed.items()}
+    assert phases == {name: run.phase for name, run in model.journal.runs.items()}
+    for name, run in model.journal.runs.items():
+        assert _WAITS_FOR.get(run.stage, "") in listed[name].why, name
+
+
+def _phase_shown(model: Model, name: str, phase: str) -> str:
+    """A parent counts as running until it is passivated."""
+    run = model.journal.runs.get(name)
+    return "waiting" if phase == "running" and run is not None and run.stage == "child" else phase
+
+
+@eventually
+async def permits_go_in_order(model: Model, real: Deployment) -> None:
+    status = await read_limit(real.node.system.store, app.counter.name)
+    holders, waiters = ([], []) if status is None else (status.holders, status.waiters)
+    queue = [f"buy/{order}" for order in model.journal.queue]
+    assert ([each.run for each in holders], [each.run for each in waiters]) == (queue[:1], queue[1:])
+
+
+@eventually
+async def only_future_calls_are_pending(model: Model, real: Deployment) -> None:
+    store, now = real.node.system.store, real.clock.now()
+    for id, shopper in model.journal.shoppers.items():
+        pending = [(call.kind, call.name) for call in await pending_calls(store, f"Shopper/{id}", limit=10)]
+        assert pending == [("reminder", "bonus")] * (shopper.bonus is not None), id
+    for name in model.journal.runs:
+        assert [call for call in await pending_calls(store, name, limit=10) if call.due <= now] == []
+    assert [message async for message in rejected_messages(store)] == []
+    schedules = [each.id async for each in list_schedules(store)]
+    assert schedules == [SCHEDULE] * (model.journal.next_tick_h is not None)
+
+
+@eventually
+async def views_show_the_living(model: Model, real: Deployment) -> None:
+    """This comes before any entity is read, because an activation would repair its entry."""
+    for node in real.nodes:
+        assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
+
+
+def _view_of(node: Any) -> dict[str, int]:
+    return {id: entry.value for id, entry in node.system.view(app.Shopper.balance).items().items()}
+
+
+# The application's own reads
+
+
+@check
+async def entities_have_their_state(model: Model, real: Deployment) -> None:
+    for id, shopper in model.journal.shoppers.items():
+        cents, address = await real.node.shopper(id).account()
+        assert (id, cents, await _opened(real, address)) == (id, shopper.cents, model.address(shopper.subject))
+
+
+@check
+async def runs_have_their_results_and_parts(model: Model, real: Deployment) -> None:
+    for run in model.journal.runs.values():
+        reference = real.node.run(run.workflow, run.id)
+        if run.stage == "done":
+            assert await reference.result() == run.result, run.name
+        elif not run.is_open:
+            with pytest.raises(Rejected):
+                await reference.result()
+        if run.workflow == "buy" and (run.parts or not run.is_open):
+            parts: list[str] = []
+            async for part in (reader := reference.parts()):
+                parts[part.offset :] = [part.value]
+                if run.is_open and len(parts) == len(run.parts):
+                    await reader.aclose()
+            assert parts == run.parts, run.name
+
+
+@check
+async def each_effect_happens_once(model: Model, real: Deployment) -> None:
+    keys = real.outside.keys
+    assert {what: len(each) for what, each in keys.items()} == dict(Counter(what for what, _ in model.effects))
+    assert len(set().union(*keys.values())) == len(model.effects), "Different actions share a step key."
+
+
+# Projections
+
+
+async def rebuild(model: Model, real: Deployment, name: str) -> None:
+    await cli("projection", "rebuild", name, "--yes", "--database", real.reports.url)
+    if name == "receipts":
+        model.receipts_sent.clear()
+
+
+@check
+async def projections_stop_only_after_a_restore(model: Model, real: Deployment) -> None:
+    """A projection that has read beyond a restored backup may stop. The operator then rebuilds it."""
+    if not real.has_projections:
+        return
+    for name in ("balances", "receipts"):
+        try:
+            await _caught_up(real, name)
+        except ProjectionStopped:
+            if not model.projections_may_stop:
+                raise
+            await real.set_projections(running=False)
+            await rebuild(model, real, name)
+            await real.set_projections(running=True)
+            await _caught_up(real, name)
+    model.projections_may_stop = False
+
+
+async def _caught_up(real: Deployment, name: str) -> None:
+    for node in real.nodes:
+        assert node.projections is not None
+        projection = node.release.Balances if name == "balances" else node.receipts
+        await node.projections.caught_up(projection)
+        assert await node.projections.problem(projection) == ""
+
+
+@check
+async def tables_have_the_rows_of_the_living(model: Model, real: Deployment) -> None:
+    if (projections := real.node.projections) is None:
+        return
+    async with projections.engine.connect() as db:
+        rows = (await db.execute(sa.select(projections.table(real.node.release.Balances)))).all()
+        shown = (await db.execute(sa.text("SELECT * FROM balances"))).all()
+    living = model.living()
+    addresses = {row.shopper: msgspec.convert(row.address, Sealed[str] | None) for row in rows}  # stored as JSON
+    found = {row.shopper: (row.cents, await _opened(real, addresses[row.shopper])) for row in rows}
+    assert found == {id: (shopper.cents, model.address(shopper.subject)) for id, shopper in living.items()}
+    assert sorted((row.shopper, row.cents, row._fields) for row in shown) == sorted(
+        (row.shopper, row.cents, row._fields) for row in rows
+    )
+    if model.release >= 2:
+        deposits = {id: sum(event.name == "Deposited" for event in shopper.life) for id, shopper in living.items()}
+        assert {row.shopper: row.deposits for row in rows} == deposits
+
+
+@check
+async def no_table_has_a_deleted_entity(model: Model, real: Deployment) -> None:
+    deleted = model.journal.shoppers.keys() - model.living().keys()
+    if real.has_projections and deleted:
+        for table, rows in (await real.reports.rows()).items():
+            assert not [row for row in rows if deleted.intersection(row[:1])], table
+
+
+@check
+async def each_receipt_is_sent_and_not_again(model: Model, real: Deployment) -> None:
+    """A receipt may come twice while a node stops or starts. It must not come again once it was acknowledged."""
+    if real.has_projections:
+        unsent = [(id, event) for id, event in model.deposits() if event.serial not in model.receipts_sent]
+        assert set(real.outside.receipts) == {(id, event.note) for id, event in unsent}
+        model.receipts_sent.update(event.serial for _, event in unsent)
+        real.outside.receipts.clear()
+
+
+# The operator's tools
+
+
+@check
+async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
+    store, living = real.node.system.store, sorted(model.living())
+    assert [row.id for row in await find_entities(store, "Shopper", limit=100)] == living
+    assert {each.type: each.entities for each in await count_entities(store)} == (
+        {"Shopper": len(living)} if living else {}
+    )
+    counted: Counter[tuple[str, str]] = Counter()
+    for each in await count_runs(store):
+        counted[each.workflow, "waiting" if each.phase == "running" else each.phase] += each.runs
+    assert counted == Counter((run.workflow, run.phase) for run in model.journal.runs.values())
+
+
+@check
+async def the_console_shows_every_event(model: Model, real: Deployment) -> None:
+    store = real.node.system.store
+    for id, shopper in model.journal.shoppers.items():
+        version = await version_at(store, f"Shopper/{id}")
+        entity_type = app.Shopper.entity_type
+        timeline = await read_timeline(
+            store, Replayer(store), f"Shopper/{id}", entity_type, version=version, events=999
+        )
+        assert [each.event.removeprefix("actorkit.") for each in timeline.events if each.event] == [
+            event.name for event in shopper.events
+        ]
+        assert timeline.state.cents == shopper.cents
+
+
+@check
+async def the_console_shows_only_real_compensations(model: Model, real: Deployment) -> None:
+    for run in model.runs("buy"):
+        timeline = await read_run(real.node.system.store, run.name)
+        assert timeline is not None, run.name
+        compensations = [entry for entry in timeline.entries if entry.kind == "compensation" and entry.key]
+        assert len(compensations) == (run.stage == "refused" and run.is_charged), run.name
+
+
+@check
+async def verify_finds_no_damage(model: Model, real: Deployment) -> None:
+    assert "All are present" in (await cli("journal", "verify", real.journal.url)).stdout
+
+
+@check
+async def trace_shows_a_deposit_or_says_why_not(model: Model, real: Deployment) -> None:
+    """Each step traces another deposit."""
+    if deposits := model.deposits():
+        _, event = deposits[model.requests % len(deposits)]
+        run, accepted = event.through_run, [f"note='{event.note}'"]
+        accepted += ["archiv"] * model.journal.has_archive + ["retention"] * (run is not None and run.is_removed)
+        for id in [event.request] if run is None or run.is_removed else [event.request, run.name]:
+            text = (await cli("trace", id, "--journal", real.journal.url, may_fail=True)).text
+            assert any(each in text.lower() for each in accepted), f"The trace of {id} lacks {event.note}: {text}"
+
+
+@check
+async def no_erased_value_is_readable(model: Model, real: Deployment) -> None:
+    """No address is stored in plain text anywhere, and the sealed ones of the past open only with their keys."""
+    if not model.subjects:
+        return
+    stored = [repr(await database.rows()) for database in (real.journal, real.reports)]
+    assert not [each for each in (*stored, *real.segments()) if "Secret Street" in each]
+    for id, shopper in model.journal.shoppers.items():
+        for version, event in enumerate(shopper.events, 1):
+            if event.subject:
+                past = await real.node.system.state_at(app.Shopper, id, version=version)
+                assert await _opened(real, past.state.address) == model.address(event.subject)
+
+
+# Checks that single operations call
+
+
+async def diff_finds_nothing(model: Model, real: Deployment, release: int) -> None:
+    before, after = real.source_of(model.release), real.source_of(release)
+    arguments = "--journal", real.journal.url, "--before", before, "--after", after, "--app", "shop", "--json"
+    report = (await cli("diff", *arguments)).json()
+    assert report["entities_compared"] >= len(model.living())
+    assert report["runs_compared"] == sum(run.is_open for run in model.journal.runs.values())
+
+
+async def journal_diff_exports_the_lost_events(model: Model, real: Deployment, replaced: str) -> None:
+    assert model.backup is not None
+    lost = [
+        (f"Shopper/{id}", version)
+        for id, shopper in model.journal.shoppers.items()
+        for version in range(len(model.backup.shoppers.get(id, Shopper()).events) + 1, len(shopper.events) + 1)
+    ]
+    records = map(json.loads, (await cli("journal", "diff", replaced, real.journal.url)).stdout.splitlines())
+    exported = [(each["entity"], each["version"]) for each in records if each["event"]]
+    assert sorted(each for each in exported if each[0].startswith("Shopper/")) == sorted(lost)
+
+
+async def nothing_is_wrong_without_the_archive(model: Model, real: Deployment) -> None:
+    """A read gives the right answer or an error, and an error only if it needs an archived event."""
+
+    async def read(id: str, cents: int, *, may_fail: bool) -> None:
+        with suppress(*[ActorkitError] * may_fail):
+            account = real.node.shopper(id).account
+            assert (await (account.options(deadline_s=0.2) if may_fail else account)())[0] == cents, id
+
+    await asyncio.gather(
+        *(
+            read(id, shopper.cents, may_fail=any(event.may_be_archived for event in shopper.life))
+            for id, shopper in model.journal.shoppers.items()
+        )
+    )
+    if (await real.journal.rows())["segment"]:
+        verified = await cli("journal", "verify", real.journal.url, may_fail=True)
+        assert (verified.status, "archive" in verified.text) == (1, True), verified.text
+    await trace_shows_a_deposit_or_says_why_not(model, real)
+    for node in real.nodes:
+        if node.system.ready is None:
+            assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
+
+
+def removed_runs_leave_the_archive(model: Model, real: Deployment) -> None:
+    segments = "".join(real.segments())
+    assert [name for name in model.gone_from_archive() if f"'{name}'" in segments] == []
+
+
+def no_table_grows(before: dict[str, int], after: dict[str, int], *, deleted_entities: int) -> None:
+    """A table may gain a row for each shard, such as a segment with events that stay, but none for each life.
+
+    The exception is the record of a deletion, which stays so that the versions of a reused id keep counting.
+    """
+    allowed = {**dict.fromkeys(_DELETION_TABLES, deleted_entities), "gap": SHARDS * _UNPACKED_GAPS_MAX}
+    grown = {table: rows - before.get(table, 0) for table, rows in after.items()}
+    assert {table: rows for table, rows in grown.items() if rows > SHARDS + allowed.get(table, 0)} == {}

@@ -1,0 +1,112 @@
+"""The real databases of a deployment, and what an operator does to them with other tools than actorkit."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sqlite3
+import subprocess
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import asyncpg
+from click.testing import CliRunner
+
+from actorkit import logs
+from actorkit.cli.main import main
+from tests.postgres import PostgresServer
+
+_FIXED_SIZE = "member", "lease"
+"""These tables have a row for each running node and each shard."""
+
+
+class Output(NamedTuple):
+    status: int
+    stdout: str
+    text: str
+    """Stdout and stderr."""
+
+    def json(self) -> Any:
+        return json.loads(self.stdout)
+
+
+async def cli(*words: object, may_fail: bool = False) -> Output:
+    """Runs the command line in a thread, which takes a fiftieth of the time of a new process."""
+    arguments = [str(word) for word in words]
+    result = await asyncio.to_thread(CliRunner().invoke, main, arguments, catch_exceptions=False)
+    logs.configure(level="WARNING")  # the command has sent the log to its own stream
+    assert may_fail or result.exit_code == 0, f"actorkit {' '.join(arguments)}: {result.output}"
+    return Output(result.exit_code, result.stdout, result.output)
+
+
+class Sqlite:
+    def __init__(self, file: Path) -> None:
+        self.file = file
+        self.url = f"sqlite:///{file}"
+
+    async def rows(self) -> dict[str, list[tuple[Any, ...]]]:
+        """Returns the rows of every table."""
+        with closing(sqlite3.connect(f"file:{self.file}?mode=ro", uri=True, timeout=60)) as db:
+            db.execute("BEGIN")
+            names = db.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+            return {name: db.execute(f'SELECT * FROM "{name}"').fetchall() for (name,) in names}
+
+    async def wasted_bytes(self) -> dict[str, int]:
+        """Returns the space that holds no rows."""
+        with closing(sqlite3.connect(f"file:{self.file}?mode=ro", uri=True, timeout=60)) as db:
+            (size,) = db.execute("SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size")
+            return {"free pages": size[0]} if size[0] else {}
+
+    async def back_up(self, file: Path) -> None:
+        await cli("journal", "backup", self.url, file)
+
+    async def restore(self, file: Path) -> str:
+        """Returns the URL of the replaced journal."""
+        output = await cli("journal", "restore", self.url, file)
+        return "sqlite:///" + output.stdout.partition("is kept as ")[2].removesuffix(".\n")
+
+
+class Postgres:
+    """A journal in a schema of its own or, without a schema, a whole database for projections."""
+
+    def __init__(self, server: PostgresServer, *, whole_database: bool = False) -> None:
+        self._server = server
+        self._database, self._schema = "postgres", server.new_schema()
+        if whole_database:
+            self._database, self._schema = self._schema, "public"
+            server.make_database(self._database)
+        self._plain_url = f"postgresql:///{self._database}?host={server.directory}&user=postgres"
+        self.url = self._plain_url if whole_database else f"{self._plain_url}&schema={self._schema}"
+
+    async def _for_each_table(self, query: Callable[[str], str]) -> dict[str, list[tuple[Any, ...]]]:
+        db = await asyncpg.connect(self._plain_url)
+        try:
+            names = await db.fetch("SELECT tablename FROM pg_tables WHERE schemaname = $1", self._schema)
+            return {name: [*map(tuple, await db.fetch(query(f'{self._schema}."{name}"')))] for (name,) in names}
+        finally:
+            await db.close()
+
+    async def rows(self) -> dict[str, list[tuple[Any, ...]]]:
+        return await self._for_each_table(lambda table: f"SELECT * FROM {table}")
+
+    async def wasted_bytes(self) -> dict[str, int]:
+        """Returns the space of the tables that have no rows."""
+        query = "SELECT pg_relation_size('{0}') WHERE NOT EXISTS (SELECT FROM {0})".format
+        sizes = await self._for_each_table(query)
+        return {name: rows[0][0] for name, rows in sizes.items() if rows and rows[0][0] and name not in _FIXED_SIZE}
+
+    async def back_up(self, file: Path) -> None:
+        await self._tool("pg_dump", f"--schema={self._schema}", f"--file={file}")
+
+    async def restore(self, file: Path) -> str:
+        """Moves the journal to another schema first, and returns the URL of that one."""
+        rename = f"ALTER SCHEMA {self._schema} RENAME TO {(replaced := self._server.new_schema())}"
+        await self._tool("psql", "-v", "ON_ERROR_STOP=1", "-c", rename, "-f", str(file))
+        return f"{self._plain_url}&schema={replaced}"
+
+    async def _tool(self, name: str, *arguments: str) -> None:
+        command = [self._server.programs / name, f"--dbname={self._plain_url}", *arguments]
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr

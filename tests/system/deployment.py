@@ -1,0 +1,189 @@
+"""The real system: nodes with their projections, a journal, its archive and a vault. It knows nothing of the model."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import cache
+from importlib.util import module_from_spec, spec_from_file_location
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from actorkit import ActorSystem, Schedule, SystemSettings, Vault
+from actorkit.cluster.settings import ClusterSettings
+from actorkit.journal.archive.segments import blocks_in, decode_block
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.projection import Projections
+from actorkit.sharding.settings import ShardingSettings
+from actorkit.workflow.settings import WorkflowSettings
+from tests.postgres import PostgresServer
+from tests.system import application as app
+from tests.system.databases import Postgres, Sqlite
+from tests.system.outside import Outside, SkippingClock
+
+_HERE = Path(__file__).parent
+SHARDS = 3
+POLL_S = 0.05
+_LEASE_S = 120.0
+_SETTINGS = SystemSettings(
+    # No load on the machine may end a lease or a call. Only polling notices that the clock has skipped.
+    cluster=ClusterSettings(lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
+    persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7),
+    sharding=ShardingSettings(due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05),
+    workflows=WorkflowSettings(linger_s=0.02),
+)
+
+
+@cache
+def _load(release: int) -> Any:
+    """Returns the module of one release."""
+    spec = spec_from_file_location(f"tests.system.release_{release}", _HERE / "releases.py")
+    assert spec is not None
+    assert spec.loader is not None
+    module = sys.modules[spec.name] = module_from_spec(spec)
+    vars(module)["RELEASE"] = release
+    spec.loader.exec_module(module)
+    return module
+
+
+@dataclass
+class Node:
+    system: ActorSystem
+    release: Any
+    receipts: Any
+    projections: Projections | None = None
+
+    def shopper(self, id: str) -> Any:
+        return self.system.get(app.Shopper, id)
+
+    def run(self, workflow: str, id: str) -> Any:
+        return self.system.get(self.release.WORKFLOWS[workflow], id)
+
+    async def close_projections(self) -> None:
+        projections, self.projections = self.projections, None
+        if projections is not None:
+            await projections.__aexit__(None, None, None)
+
+    async def stop(self) -> None:
+        await self.close_projections()
+        await self.system.stop()
+
+
+class Deployment:
+    """With a server, the journal and the tables start on PostgreSQL, and each copy changes the journal's engine."""
+
+    def __init__(self, directory: Path, server: PostgresServer | None) -> None:
+        self.directory = directory
+        self.clock = SkippingClock()
+        self.outside = Outside()
+        self.vault = Vault(f"sqlite:///{directory}/keys.db")
+        self.nodes: list[Node] = []
+        self.release = 1
+        self.has_projections = True
+        self._server = server
+        self._numbers = count()
+        self._turn = 0
+        self.journal = self.new_journal(on_postgres=server is not None)
+        self.reports = Postgres(server, whole_database=True) if server else Sqlite(directory / "reports.db")
+        self.archive = self.new_path("archive")
+        self.backup = self.new_path("backup")
+
+    def new_path(self, name: str) -> Path:
+        return self.directory / f"{name}-{next(self._numbers)}"
+
+    def new_journal(self, *, on_postgres: bool) -> Sqlite | Postgres:
+        return Postgres(self._server) if on_postgres and self._server else Sqlite(self.new_path("journal"))
+
+    def segments(self) -> list[str]:
+        """Returns the decompressed content of the archive's files."""
+        return [
+            repr(decode_block(block)) for file in self.archive.glob("*/0*") for block in blocks_in(file.read_bytes())
+        ]
+
+    def source_of(self, release: int) -> Path:
+        """Returns a directory with the release as the module `shop`."""
+        directory = self.directory / f"release-{release}"
+        (package := directory / "tests" / "system").mkdir(parents=True, exist_ok=True)
+        (package.parent / "__init__.py").touch()
+        shutil.copy(_HERE / "application.py", package)
+        (directory / "shop.py").write_text(f"RELEASE = {release}\n{(_HERE / 'releases.py').read_text()}")
+        return directory
+
+    @property
+    def node(self) -> Node:
+        """The node that takes the calls of the current operation."""
+        return self.nodes[self._turn % len(self.nodes)]
+
+    def next_node(self) -> None:
+        self._turn += 1
+
+    async def open(self) -> None:
+        await self.vault.start()
+        await self.add_node()
+
+    async def close(self) -> None:
+        try:
+            while self.nodes:
+                await self.nodes.pop().stop()
+        finally:
+            await self.vault.stop()
+
+    async def add_node(self, *, outwait_members: bool = False) -> None:
+        """`outwait_members` skips the leases of the members that a backup lists."""
+        release = _load(self.release)
+        system = ActorSystem(
+            self.journal.url,
+            shards=SHARDS,
+            entities=[app.Shopper, app.ShopBasket, Schedule, *(each.runs for each in release.WORKFLOWS.values())],
+            dependencies=[app.services.override(self.outside), app.keys.override(self.vault)],
+            listen="127.0.0.1:0",
+            operations="",
+            settings=_SETTINGS,
+            clock=self.clock,
+            on_fatal=self.outside.failures.append,
+        )
+        await system.start()
+        self.nodes.append(node := Node(system, release, app.Receipts(self.outside)))
+        # Retention is an operation here, so its own timer must not start a pass.
+        await system.retention.close()
+        served = asyncio.ensure_future(system.served())
+        while outwait_members and not (await asyncio.wait([served], timeout=0.1))[0]:
+            self.clock.lease_skipped_s += _LEASE_S / 3
+            system.clustering.cluster.look()
+        await served
+        if self.has_projections:
+            await self._open_projections(node)
+
+    async def stop_oldest_node(self) -> None:
+        await self.nodes.pop(0).stop()
+
+    @asynccontextmanager
+    async def stopped(self, *, outwait_members: bool = False) -> AsyncIterator[None]:
+        """Stops all nodes, and starts as many after the block."""
+        nodes = len(self.nodes)
+        while self.nodes:
+            await self.stop_oldest_node()
+        yield
+        # The projections start last: a shard that moves during a delivery may rightly repeat it.
+        has_projections, self.has_projections = self.has_projections, False
+        for number in range(nodes):
+            await self.add_node(outwait_members=outwait_members and number == 0)
+        await self.set_projections(running=has_projections)
+
+    async def sweep(self) -> None:
+        for node in self.nodes:
+            await node.system.retention.sweep()
+
+    async def set_projections(self, *, running: bool) -> None:
+        self.has_projections = running
+        for node in self.nodes:
+            await (self._open_projections(node) if running else node.close_projections())
+
+    async def _open_projections(self, node: Node) -> None:
+        outputs = [node.release.Balances, node.receipts]
+        node.projections = await Projections(node.system, self.reports.url, outputs).__aenter__()

@@ -1,0 +1,341 @@
+"""What the shop must do, in plain Python. Time is a number of hours. Nothing here calls actorkit."""
+
+from __future__ import annotations
+
+from collections import Counter
+from copy import deepcopy
+from dataclasses import dataclass, field
+from datetime import timedelta
+from itertools import count
+
+from tests.system.outside import START
+
+BONUS_AFTER_H, SHIPPING_H, RETURNS_H = 36, 30, 20
+KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5}
+KEY_WINDOW_H = 26
+ARCHIVE_AFTER_H = 27
+REPLACED_SEGMENTS_STAY_H = 30 * 24
+SCHEDULE = "daily"
+ENDED = ("done", "refused", "stuck")
+
+
+@dataclass
+class Event:
+    serial: int
+    name: str
+    at_h: int
+    cents: int = 0
+    note: str = ""
+    subject: str = ""
+    """Whose sealed address the event has."""
+    request: str = ""
+    """The request whose trace must show the event."""
+    through_run: Run | None = None
+    may_be_archived: bool = False
+
+
+@dataclass
+class Shopper:
+    events: list[Event] = field(default_factory=list)
+    bonus: tuple[int, int, str] | None = None
+    """The hour, cents and request of the reminder."""
+
+    @property
+    def life(self) -> list[Event]:
+        """The events since the last deletion."""
+        deletions = [number for number, event in enumerate(self.events, 1) if event.name == "Deleted"]
+        return self.events[max(deletions, default=0) :]
+
+    @property
+    def cents(self) -> int:
+        return sum(event.cents for event in self.life)
+
+    @property
+    def subject(self) -> str:
+        return next((event.subject for event in reversed(self.life) if event.subject), "")
+
+
+@dataclass
+class Run:
+    workflow: str
+    id: str
+    incarnation: int
+    """How often retention has removed a run with this id."""
+    stage: str
+    """What the run waits for (`permit`, `approval`, `child`, `timer`), or its phase."""
+    request: str = ""
+    shopper: str = ""
+    subject: str = ""
+    version: int = 1
+    approved: bool | None = None
+    is_charged: bool = False
+    due_h: int = 0
+    ended_h: int = 0
+    keyed_h: int = -KEY_WINDOW_H
+    result: object = None
+    parts: list[str] = field(default_factory=list)
+    is_removed: bool = False
+
+    @property
+    def name(self) -> str:
+        return f"{self.workflow}/{self.id}"
+
+    @property
+    def is_open(self) -> bool:
+        return self.stage not in ENDED
+
+    @property
+    def phase(self) -> str:
+        return self.stage if self.stage in (*ENDED, "held") else "waiting"
+
+
+@dataclass
+class Journal:
+    """Everything that a backup holds, and that a restore takes back."""
+
+    shoppers: dict[str, Shopper] = field(default_factory=dict)
+    replies: dict[str, int] = field(default_factory=dict)
+    """The reply for each idempotency key."""
+    basket_versions: Counter[str] = field(default_factory=Counter)
+    runs: dict[str, Run] = field(default_factory=dict)
+    removals: Counter[str] = field(default_factory=Counter)
+    queue: list[str] = field(default_factory=list)
+    """The orders at the limit. The first one holds the permit."""
+    next_tick_h: int | None = None
+    has_archive: bool = False
+    dropped_from_archive_h: dict[str, int] = field(default_factory=dict)
+    """For each removed run, the hour of the first archive pass after its removal."""
+
+
+class Model:
+    """The journal, and everything beside it."""
+
+    def __init__(self) -> None:
+        self.journal = Journal()
+        self.backup: Journal | None = None
+        self.backup_h = self.now_h = 0
+        self.release = 1
+        self.projections_may_stop = False
+        """True from a restore until the projections have next been checked."""
+        self.effects: set[tuple[str, int]] = set()
+        """Each action outside, with the incarnation of the run that asked for it."""
+        self.garbled: set[str] = set()
+        self.subjects: list[str] = []
+        self.erased: set[str] = set()
+        self.receipts_sent: set[int] = set()
+        self.last_keyed: tuple[str, int, str, int] | None = None
+        """The shopper, cents, key and hour of the deposit that a client may retry."""
+        self.requests = 0
+        self._serials = count()
+
+    @property
+    def request(self) -> str:
+        """The id of the current operation's request."""
+        return f"request-{self.requests}"
+
+    # Entities
+
+    def shopper(self, id: str) -> Shopper:
+        return self.journal.shoppers.setdefault(id, Shopper())
+
+    def living(self) -> dict[str, Shopper]:
+        return {id: shopper for id, shopper in self.journal.shoppers.items() if shopper.life}
+
+    def deposits(self) -> list[tuple[str, Event]]:
+        shoppers = self.journal.shoppers.items()
+        return [(id, event) for id, shopper in shoppers for event in shopper.events if event.name == "Deposited"]
+
+    def _emit(self, shopper: str, name: str, **fields: object) -> None:
+        self.shopper(shopper).events.append(Event(next(self._serials), name, self.now_h, **fields))
+
+    def deposit(self, shopper: str, cents: int, key: str) -> int:
+        if key not in self.journal.replies:
+            self._emit(shopper, "Deposited", cents=cents, note=key, request=self.request)
+            self.journal.replies[key] = self.shopper(shopper).cents
+        return self.journal.replies[key]
+
+    def transfer(self, shopper: str, to: str, cents: int) -> bool:
+        if cents > self.shopper(shopper).cents:
+            return False
+        self._emit(shopper, "Withdrawn", cents=-cents)
+        self._emit(to, "Deposited", cents=cents, note=self.request, request=self.request)
+        return True
+
+    def promise_bonus(self, shopper: str, cents: int) -> None:
+        self._emit(shopper, "Withdrawn")
+        self.shopper(shopper).bonus = self.now_h + BONUS_AFTER_H, cents, self.request
+
+    def register(self, shopper: str) -> str:
+        self.subjects.append(subject := f"person-{len(self.subjects)}")
+        self._emit(shopper, "Registered", subject=subject)
+        return subject
+
+    def close(self, shopper: str) -> None:
+        self._emit(shopper, "Deleted")
+        self.shopper(shopper).bonus = None
+
+    def use_basket(self, id: str) -> tuple[int, int]:
+        """A reused id starts empty, and its version keeps counting."""
+        self.journal.basket_versions[id] += 2
+        return 1, self.journal.basket_versions[id] - 1
+
+    def address(self, subject: str) -> str | None:
+        """What a sealed address opens to."""
+        return None if not subject or subject in self.erased else f"Secret Street of {subject}"
+
+    # Runs
+
+    def runs(self, workflow: str, *stages: str) -> list[Run]:
+        found = [run for run in self.journal.runs.values() if run.workflow == workflow]
+        return [run for run in found if not stages or run.stage in stages]
+
+    def order(self, id: str) -> Run | None:
+        return self.journal.runs.get(f"buy/{id}")
+
+    def _start(self, workflow: str, id: str, stage: str, **fields: object) -> Run:
+        run = Run(workflow, id, self.journal.removals[f"{workflow}/{id}"], stage, **fields)
+        self.journal.runs[run.name] = run
+        self.journal.dropped_from_archive_h.pop(run.name, None)
+        return run
+
+    def _act(self, run: Run, what: str) -> None:
+        self.effects.add((what, run.incarnation))
+
+    def _end(self, run: Run, phase: str, result: object = None) -> None:
+        run.stage, run.ended_h, run.result = phase, self.now_h, result
+        if run.workflow == "buy" and run.id in self.journal.queue:
+            self.journal.queue.remove(run.id)
+
+    def _refuse(self, run: Run) -> None:
+        if run.is_charged:
+            self._act(run, f"refund {run.id}")
+        self._end(run, "refused")
+
+    def buy(self, id: str, shopper: str) -> None:
+        subject, version = self.shopper(shopper).subject, min(self.release, 2)
+        self._start("buy", id, "permit", shopper=shopper, subject=subject, version=version, request=self.request)
+        self.journal.queue.append(id)
+
+    def approve(self, id: str, *, granted: bool) -> bool:
+        if (run := self.order(id)) is None:
+            return False
+        run.keyed_h = self.now_h
+        if run.is_open and run.approved is None:
+            run.approved = granted
+        return run.is_open
+
+    def cancel(self, id: str) -> None:
+        run = self.journal.runs[f"buy/{id}"]
+        if run.stage == "child":
+            self._end(self.journal.runs[f"dispatch/{id}"], "refused")
+        self._refuse(run)
+
+    def terminate(self, id: str) -> int:
+        """Returns the number of compensations that did not run."""
+        run = self.journal.runs[f"buy/{id}"]
+        self._end(run, "stuck" if run.is_charged else "refused")
+        return int(run.is_charged)
+
+    def rewind(self, id: str) -> None:
+        run = self.journal.runs[f"buy/{id}"]
+        run.stage = "permit"
+        run.parts.remove("inspected")
+        self.journal.queue.remove(id)
+        self.journal.queue.append(id)
+
+    def print_flyer(self, id: str, shopper: str) -> None:
+        run = self._start("flyer", id, "done", ended_h=self.now_h)
+        self._act(run, f"print {id}")
+        if shopper:
+            self._emit(shopper, "Deposited", cents=2, note=f"voucher {id}", request=self.request, through_run=run)
+
+    def _advance_order(self, run: Run) -> None:
+        if run.stage == "permit" and self.journal.queue[0] == run.id:
+            run.stage = "approval"
+            if not run.is_charged:
+                self._act(run, f"charge {run.id}")
+                run.is_charged, run.parts = True, ["charged"]
+        elif run.stage == "approval" and run.approved is False:
+            self._refuse(run)
+        elif run.stage == "approval" and run.approved:
+            run.parts.append("inspected")
+            run.stage = "held" if run.id in self.garbled else "child"
+            if run.stage == "child":
+                self.journal.queue.remove(run.id)
+                self._start("dispatch", run.id, "timer", subject=run.subject, due_h=self.now_h + SHIPPING_H)
+        elif run.stage == "child" and (child := self.journal.runs[f"dispatch/{run.id}"]).stage == "done":
+            self._emit(
+                run.shopper, "Deposited", cents=1, note=f"cashback {run.id}", request=run.request, through_run=run
+            )
+            if run.version >= 2:
+                self._act(run, f"thank {run.id}")
+            run.parts.append("shipped")
+            run.stage, run.due_h = "timer", self.now_h + RETURNS_H
+            run.result = "delivered" if child.result else "collected"
+        elif run.stage == "timer" and run.due_h <= self.now_h:
+            self._end(run, "done", run.result)
+
+    # Time
+
+    def set_schedule(self, *, on: bool) -> None:
+        self.journal.next_tick_h = (self.now_h // 24 + 1) * 24 if on else None
+
+    def settle(self) -> None:
+        """Does everything that is due."""
+        for id, shopper in self.journal.shoppers.items():
+            if shopper.bonus is not None and shopper.bonus[0] <= self.now_h:
+                (_, cents, request), shopper.bonus = shopper.bonus, None
+                self._emit(id, "Deposited", cents=cents, note=request, request=request)
+        if self.journal.next_tick_h is not None and self.journal.next_tick_h <= self.now_h:
+            tick = START + timedelta(days=self.now_h // 24)  # of several missed ticks, only the newest starts
+            run = self._start("daily_summary", f"{SCHEDULE}@{tick:%Y-%m-%dT%H:%M:%SZ}", "done", ended_h=self.now_h)
+            self._act(run, f"print summary {tick:%Y-%m-%d}")
+            self.set_schedule(on=True)
+        for child in self.runs("dispatch", "timer"):
+            if child.due_h <= self.now_h:
+                self._act(child, f"ship {child.id}")
+                self._end(child, "done", self.address(child.subject) is not None)
+        stages = None
+        while stages != (stages := [run.stage for run in self.runs("buy")]):
+            for run in self.runs("buy"):
+                self._advance_order(run)
+
+    # Maintenance
+
+    def sweep(self) -> None:
+        for run in list(self.journal.runs.values()):
+            parent = self.order(run.id) if run.workflow == "dispatch" else None
+            is_needed = run.keyed_h + KEY_WINDOW_H > self.now_h or (parent is not None and parent.is_open)
+            if run.stage in ("done", "refused") and run.ended_h + KEEP_H[run.workflow] <= self.now_h and not is_needed:
+                run.is_removed = True
+                del self.journal.runs[run.name]
+                self.journal.removals[run.name] += 1
+
+    def archive(self) -> None:
+        for shopper in self.journal.shoppers.values():
+            for event in shopper.events:
+                event.may_be_archived |= event.at_h + ARCHIVE_AFTER_H <= self.now_h
+        self.journal.has_archive = True
+        for name in self.journal.removals.keys() - self.journal.runs.keys():
+            self.journal.dropped_from_archive_h.setdefault(name, self.now_h)
+        if self.backup_h + REPLACED_SEGMENTS_STAY_H <= self.now_h:
+            self.backup = None  # it may list segments that this pass has deleted
+
+    def gone_from_archive(self) -> list[str]:
+        """The removed runs of which the archive has no bytes after a pass."""
+        dropped = self.journal.dropped_from_archive_h.items()
+        return [name for name, at_h in dropped if at_h + REPLACED_SEGMENTS_STAY_H <= self.now_h]
+
+    def copy(self) -> None:
+        """A copy has no archive, and the backups of the old journal are not for it."""
+        self.backup, self.journal.has_archive = None, False
+        for shopper in self.journal.shoppers.values():
+            for event in shopper.events:
+                event.may_be_archived = False
+
+    def back_up(self) -> None:
+        self.backup, self.backup_h = deepcopy(self.journal), self.now_h
+
+    def restore(self) -> None:
+        assert self.backup is not None
+        self.journal, self.projections_may_stop = deepcopy(self.backup), True

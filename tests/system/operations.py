@@ -1,0 +1,304 @@
+"""What customers and operators do. Each operation acts on the deployment and on the model, and compares the replies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+
+import actorkit
+from actorkit import Rejected, Schedule
+from actorkit.errors import JournalError
+from actorkit.journal.archive import archive_journal
+from tests.system import application as app
+from tests.system import checks
+from tests.system.databases import Sqlite, cli
+from tests.system.deployment import POLL_S, Deployment
+from tests.system.machine import agree, operation, perform
+from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model
+
+SHOPPERS = ["ann", "bob", "cyd"]
+ORDERS = ["order-1", "order-2", "order-3", "order-4"]
+OPEN = "permit", "approval", "held", "child", "timer"
+FLYERS = ["flyer-1", "flyer-2"]
+
+
+def orders_at(*stages: str) -> Callable[[Model], list[str]]:
+    return lambda model: [run.id for run in model.runs("buy", *stages)]
+
+
+def unused(workflow: str, ids: list[str]) -> Callable[[Model], list[str]]:
+    """The ids that have no run, or whose run was removed by retention or lost by a restore."""
+    return lambda model: [id for id in ids if f"{workflow}/{id}" not in model.journal.runs]
+
+
+async def is_accepted(call: Awaitable[object]) -> bool:
+    try:
+        await call
+    except Rejected:
+        return False
+    return True
+
+
+# Customers
+
+
+@operation(shopper=SHOPPERS, cents=[10, 300], weight=2)
+async def deposit(model: Model, real: Deployment, shopper: str, cents: int) -> None:
+    model.last_keyed = shopper, cents, model.request, model.now_h
+    await retry_deposit.function(model, real)
+
+
+@operation(when=lambda model: model.last_keyed and model.now_h < model.last_keyed[3] + 24)
+async def retry_deposit(model: Model, real: Deployment) -> None:
+    assert model.last_keyed is not None
+    shopper, cents, key, _ = model.last_keyed
+    reply = await real.node.shopper(shopper).deposit.options(idempotency_key=key)(cents, key)
+    assert reply == model.deposit(shopper, cents, key)
+
+
+@operation(shopper=SHOPPERS, to=SHOPPERS, cents=[1, 50])
+async def transfer(model: Model, real: Deployment, shopper: str, to: str, cents: int) -> None:
+    call = real.node.shopper(shopper).transfer(to, cents, model.request)
+    assert await is_accepted(call) == model.transfer(shopper, to, cents)
+
+
+@operation(shopper=SHOPPERS)
+async def promise_bonus(model: Model, real: Deployment, shopper: str) -> None:
+    await real.node.shopper(shopper).promise_bonus(5, model.request)
+    model.promise_bonus(shopper, 5)
+
+
+@operation(shopper=SHOPPERS)
+async def register(model: Model, real: Deployment, shopper: str) -> None:
+    subject = model.register(shopper)
+    await real.node.shopper(shopper).register(await real.vault.seal(subject, model.address(subject)))
+
+
+@operation(shopper=lambda model: list(model.living()))
+async def close_account(model: Model, real: Deployment, shopper: str) -> None:
+    await real.node.shopper(shopper).close()
+    model.close(shopper)
+
+
+@operation(basket=["basket-1", "basket-2"])
+async def use_basket(model: Model, real: Deployment, basket: str) -> None:
+    reference = real.node.system.get(app.ShopBasket, basket)
+    assert await reference.pick.options(idempotency_key=model.request)() == model.use_basket(basket)
+    await reference.discard()
+
+
+@operation(order=unused("buy", ORDERS), shopper=SHOPPERS, weight=3)
+async def buy(model: Model, real: Deployment, order: str, shopper: str) -> None:
+    _, address = await real.node.shopper(shopper).account()
+    await real.node.run("buy", order).start(shopper, address)
+    model.buy(order, shopper)
+
+
+@operation(order=orders_at("permit", "approval"), verdict=["yes", "garbled", "no"], weight=3)
+async def approve(model: Model, real: Deployment, order: str, verdict: str) -> None:
+    for garbled in (model.garbled, real.outside.garbled):
+        (garbled.add if verdict == "garbled" else garbled.discard)(order)
+    signal = real.node.run("buy", order).signal.options(idempotency_key=model.request)
+    accepted = await is_accepted(signal(app.Approval(verdict != "no")))
+    assert accepted == model.approve(order, granted=verdict != "no")
+
+
+@operation(order=lambda model: unused("buy", ORDERS)(model) + orders_at("done", "refused", "stuck")(model))
+async def approve_too_late(model: Model, real: Deployment, order: str) -> None:
+    await approve.function(model, real, order, "yes")
+
+
+@operation(order=orders_at("permit", "approval", "child", "timer"))
+async def cancel(model: Model, real: Deployment, order: str) -> None:
+    await real.node.run("buy", order).cancel()
+    model.cancel(order)
+
+
+@operation(when=lambda model: model.release < 3, flyer=unused("flyer", FLYERS), shopper=["", *SHOPPERS], weight=2)
+async def print_flyer(model: Model, real: Deployment, flyer: str, shopper: str) -> None:
+    await real.node.run("flyer", flyer)(shopper)
+    model.print_flyer(flyer, shopper)
+
+
+@operation()
+async def toggle_schedule(model: Model, real: Deployment) -> None:
+    on = model.journal.next_tick_h is None
+    await real.node.system.get(Schedule, SCHEDULE).set(app.DAILY if on else None)
+    model.set_schedule(on=on)
+
+
+# Operators
+
+
+@operation(hours=[31, 7, 61, 2400], weight=4)
+async def pass_time(model: Model, real: Deployment, hours: int) -> None:
+    model.now_h = real.clock.skipped_h = model.now_h + hours
+
+
+@operation(downtime_h=[0, 31])
+async def restart(model: Model, real: Deployment, downtime_h: int) -> None:
+    async with real.stopped():
+        await pass_time.function(model, real, downtime_h)
+
+
+@operation(when=lambda model: model.runs("buy", *OPEN))
+async def restart_while_busy(model: Model, real: Deployment) -> None:
+    """The nodes stop while they work on what has just become due."""
+    await pass_time.function(model, real, 37)
+    await asyncio.sleep(POLL_S)  # any point of the work is a right one to stop at
+    await restart.function(model, real, 0)
+
+
+@operation()
+async def toggle_second_node(model: Model, real: Deployment) -> None:
+    await (real.add_node() if len(real.nodes) == 1 else real.stop_oldest_node())
+
+
+@operation()
+async def toggle_projections(model: Model, real: Deployment) -> None:
+    await real.set_projections(running=not real.has_projections)
+
+
+def _may_release(model: Model) -> bool:
+    return model.release == 1 or (model.release == 2 and not model.runs("flyer"))
+
+
+@operation(when=_may_release, how=["after diff", "at once"])
+async def release(model: Model, real: Deployment, how: str) -> None:
+    """Replaces one node after the other. `actorkit diff` starts two processes, so not every release runs it."""
+    if how == "after diff":
+        await checks.diff_finds_nothing(model, real, model.release + 1)
+    model.release = real.release = model.release + 1
+    if model.release == 3:
+        model.backup = None  # it may have runs of the workflow that is gone
+    for _ in list(real.nodes):
+        await real.add_node()
+        await real.stop_oldest_node()
+
+
+@operation(order=orders_at("held"), weight=3)
+async def rewind(model: Model, real: Deployment, order: str) -> None:
+    for garbled in (model.garbled, real.outside.garbled):
+        garbled.discard(order)
+    await real.node.run("buy", order).rewind("inspect_goods")
+    model.rewind(order)
+
+
+@operation(order=orders_at(*OPEN))
+async def terminate(model: Model, real: Deployment, order: str) -> None:
+    assert len(await real.node.run("buy", order).terminate("by the operator")) == model.terminate(order)
+
+
+@operation(subject=lambda model: [each for each in model.subjects if each not in model.erased])
+async def erase(model: Model, real: Deployment, subject: str) -> None:
+    await cli("erase", subject, "--vault", f"sqlite:///{real.directory}/keys.db", "--reason", "on request", "--yes")
+    model.erased.add(subject)
+
+
+@operation(weight=3)
+async def retention(model: Model, real: Deployment) -> None:
+    """An hour passes first, because a node looks at a run that was still needed only once an hour."""
+    await pass_time.function(model, real, 1)
+    await agree(model, real)
+    await real.sweep()
+    model.sweep()
+
+
+@operation(weight=3)
+async def archive(model: Model, real: Deployment) -> None:
+    age = timedelta(hours=ARCHIVE_AFTER_H)
+    await archive_journal(real.node.system.store, to=real.archive, older_than=age, now=real.clock.now())
+    model.archive()
+    checks.removed_runs_leave_the_archive(model, real)
+
+
+@operation(
+    when=lambda model: model.journal.has_archive,
+    how=["empty", "unreadable"],
+    meanwhile=["reads", "rebuild", "retention"],
+    weight=2,
+)
+async def archive_outage(model: Model, real: Deployment, how: str, meanwhile: str) -> None:
+    """The nodes start while the archive is away, and have to recover by themselves when it is back."""
+    away = real.new_path("away")
+    async with real.stopped():
+        real.archive.mkdir(exist_ok=True)
+        real.archive.rename(away)
+        (real.archive.mkdir if how == "empty" else real.archive.touch)()
+        if meanwhile == "rebuild":
+            await checks.rebuild(model, real, "balances")
+    await checks.nothing_is_wrong_without_the_archive(model, real)
+    if meanwhile == "retention":
+        with suppress(JournalError):
+            await real.sweep()
+    (real.archive.rmdir if how == "empty" else real.archive.unlink)()
+    away.rename(real.archive)
+    if meanwhile == "retention":
+        await restart.function(model, real, 0)  # or the runs that could not be read would wait for an hour
+        await real.sweep()
+        model.sweep()
+
+
+@operation()
+async def compact(model: Model, real: Deployment) -> None:
+    async with real.stopped():
+        await cli("journal", "compact", real.journal.url)
+        assert await real.journal.wasted_bytes() == {}
+
+
+@operation(weight=2)
+async def back_up(model: Model, real: Deployment) -> None:
+    real.backup = real.new_path("backup")
+    await real.journal.back_up(real.backup)
+    model.back_up()
+
+
+@operation(when=lambda model: model.backup, weight=2)
+async def restore(model: Model, real: Deployment) -> None:
+    async with real.stopped(outwait_members=True):
+        replaced = await real.journal.restore(real.backup)
+        await checks.journal_diff_exports_the_lost_events(model, real, replaced)
+    model.restore()
+
+
+@operation()
+async def copy_journal(model: Model, real: Deployment) -> None:
+    async with real.stopped():
+        target = real.new_journal(on_postgres=isinstance(real.journal, Sqlite))
+        assert (await cli("journal", "copy", real.journal.url, target.url)).stdout == "The copy is complete.\n"
+        real.journal, real.archive = target, real.new_path("archive")
+    model.copy()
+
+
+@operation(name=["balances", "receipts"])
+async def rebuild(model: Model, real: Deployment, name: str) -> None:
+    await checks.rebuild(model, real, name)
+
+
+@operation(when=lambda model: model.release < 3 and len(model.journal.basket_versions) < 10, lives=[10])
+async def short_lives(model: Model, real: Deployment, lives: int) -> None:
+    """Many runs and entities with new ids come and go. They must leave no rows but the documented ones."""
+
+    async def clean_up() -> dict[str, int]:
+        for step in (pass_time(2400), retention(), pass_time(61), retention(), archive()):
+            await perform(step, model, real)
+        return {table: len(rows) for table, rows in (await real.journal.rows()).items()}
+
+    async def live(ids: list[str]) -> None:
+        for id in ids:
+            model.requests += 1
+            with actorkit.context(request=model.request):
+                await print_flyer.function(model, real, id, "ann")  # its records alternate with ones that stay
+                await approve.function(model, real, id, "yes")  # there is no such order
+                await use_basket.function(model, real, id)
+
+    for run in model.runs("buy", *OPEN):
+        await perform(terminate(run.id), model, real)
+    if model.journal.next_tick_h is not None:
+        await perform(toggle_schedule(), model, real)
+    await live([f"first-{model.requests}"])
+    before = await clean_up()
+    await live(ids := [f"short-{model.requests}-{number}" for number in range(lives)])
+    checks.no_table_grows(before, await clean_up(), deleted_entities=len(ids))

@@ -1,0 +1,50 @@
+"""The world around the shop: its time and its outside services. No restore takes them back."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from datetime import UTC, datetime, timedelta
+
+from actorkit.clock import SystemClock
+
+START = datetime(2020, 1, 1, tzinfo=UTC)
+
+
+class SkippingClock(SystemClock):
+    """Runs from `START` at the real speed, and skips whole hours.
+
+    Every period of the application is a whole number of hours too. So the seconds that a test really takes decide
+    nothing, and a period is over exactly when that many hours have been skipped.
+    """
+
+    def __init__(self) -> None:
+        self.skipped_h = 0
+        self.lease_skipped_s = 0.0
+        self._began_ns = time.monotonic_ns()
+
+    def now(self) -> datetime:
+        return START + timedelta(hours=self.skipped_h, microseconds=(time.monotonic_ns() - self._began_ns) // 1000)
+
+    def wall_us(self) -> int:
+        return (self.now() - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
+
+    def lease_s(self) -> float:
+        return super().lease_s() + self.lease_skipped_s
+
+
+class Outside:
+    """A service that recognizes a repeated request by its key, as a bank does, and the receiver of a webhook."""
+
+    def __init__(self) -> None:
+        self.keys: dict[str, set[str]] = defaultdict(set)
+        """The step keys under which each action was requested. Each key is one effect."""
+        self.garbled: set[str] = set()
+        """The orders whose inspection gives a bad report."""
+        self.receipts: list[tuple[str, str]] = []
+        """The shopper and note of each webhook call since the last check."""
+        self.failures: list[Exception] = []
+        """The errors that would have ended a node's process."""
+
+    def act(self, what: str, key: str) -> None:
+        self.keys[what].add(key)

@@ -1,0 +1,82 @@
+"""The parts of the shop that change. `deployment` loads this file once for each release, with `RELEASE` set.
+
+Release 2 adds a step to `buy` and a column to `Balances`. Release 3 drops the workflow `flyer`.
+"""
+
+import asyncio
+from datetime import timedelta
+
+from actorkit import Rejected, Run, Sealed, workflow
+from actorkit.projection import Table, key, on
+from tests.system.application import (
+    KEEP_H,
+    RETURNS_H,
+    Approval,
+    Deposited,
+    Registered,
+    Shopper,
+    Withdrawn,
+    charge,
+    counter,
+    daily_summary,
+    dispatch,
+    inspect_goods,
+    print_out,
+    refund,
+    thank,
+)
+
+RELEASE: int = globals().get("RELEASE", 1)
+
+
+@workflow(version=min(RELEASE, 2), keep=timedelta(hours=KEEP_H["buy"]))
+async def buy(run: Run, shopper: str, address: Sealed[str] | None) -> str:
+    async with counter(run):
+        await run.do(charge(run.id), undo=refund(run.id))
+        run.publish("charged")
+        if not (await run.wait(Approval)).granted:
+            raise Rejected("The order was declined.")
+        if not await inspect_goods(run.id):
+            raise ValueError("The inspection report is garbled.")  # holds the run until it is rewound
+    has_address = await run.get(dispatch, run.id)(address)
+    await run.get(Shopper, shopper).deposit(1, f"cashback {run.id}")
+    if run.version >= 2:
+        await thank(run.id)
+    run.publish("shipped")
+    await asyncio.sleep(RETURNS_H * 3600)
+    return "delivered" if has_address else "collected"
+
+
+WORKFLOWS = {"buy": buy, "dispatch": dispatch, "daily_summary": daily_summary}
+
+if RELEASE < 3:
+
+    @workflow(keep=timedelta(hours=KEEP_H["flyer"]))
+    async def flyer(run: Run, shopper: str) -> None:
+        await print_out(run.id)
+        if shopper:
+            await run.get(Shopper, shopper).deposit(2, f"voucher {run.id}")
+
+    WORKFLOWS["flyer"] = flyer
+
+
+class Balances(Table, version=min(RELEASE, 2)):
+    shopper: str = key()
+    cents: int = 0
+    address: Sealed[str] | None = None
+    if RELEASE >= 2:
+        deposits: int = 0
+
+    @on(Deposited)
+    def deposited(self, event: Deposited) -> None:
+        self.cents += event.cents
+        if RELEASE >= 2:
+            self.deposits += 1
+
+    @on(Withdrawn)
+    def withdrawn(self, event: Withdrawn) -> None:
+        self.cents -= event.cents
+
+    @on(Registered)
+    def registered(self, event: Registered) -> None:
+        self.address = event.address

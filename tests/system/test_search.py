@@ -1,0 +1,54 @@
+"""Generated sequences of operations. CI repeats a few; `make test-long` searches for as long as it is told."""
+
+from __future__ import annotations
+
+import os
+import time
+
+import pytest
+from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis.stateful import run_state_machine_as_test
+
+from tests.postgres import PostgresServer
+from tests.system import operations  # noqa: F401 - declares the operations and the checks
+from tests.system.machine import state_machine
+
+pytestmark = pytest.mark.generated
+
+
+def search(server: PostgresServer | None, *, examples: int, steps: int, from_seed: int) -> None:
+    """A failure lists its sequence. It is not shrunk, because each attempt takes seconds."""
+    chosen = settings(
+        max_examples=examples,
+        stateful_step_count=steps,
+        phases=[Phase.generate],
+        derandomize=False,
+        deadline=None,
+        suppress_health_check=list(HealthCheck),
+    )
+    run_state_machine_as_test(seed(from_seed)(state_machine(server, from_seed)), settings=chosen)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("number", range(2))
+def test_on_sqlite(number: int, sim_seed: int) -> None:
+    search(None, examples=1, steps=40, from_seed=100 * sim_seed + number)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_on_postgresql(sim_seed: int, postgres: PostgresServer) -> None:
+    search(postgres, examples=1, steps=40, from_seed=100 * sim_seed + 99)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(0)
+@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
+def test_for_a_long_time(engine: str, sim_seed: int, request: pytest.FixtureRequest) -> None:
+    """Searches for SYSTEM_MINUTES, with one seed after the other."""
+    server = request.getfixturevalue("postgres") if engine == "postgresql" else None
+    until_s = time.monotonic() + 60 * float(os.environ.get("SYSTEM_MINUTES", "1"))
+    while time.monotonic() < until_s:
+        search(server, examples=5, steps=100, from_seed=sim_seed)
+        sim_seed += 1

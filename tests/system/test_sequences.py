@@ -1,0 +1,81 @@
+"""Fixed sequences, one for each fault that features have had together. All checks run after each operation."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.postgres import PostgresServer
+from tests.system import operations as op
+from tests.system.machine import Step, run_sequence
+from tests.tiers import slow_after
+
+pytestmark = pytest.mark.timeout(600)
+
+ON_SQLITE: dict[str, list[Step]] = {
+    "a lost run keeps its step keys": [op.back_up(), op.buy("order-1", "ann"), op.restore(), op.buy("order-1", "ann")],
+    "a deleted entity needs no archive": [
+        *(op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.close_account("ann")),
+        *(op.deposit("ann", 300), op.archive(), op.archive_outage("unreadable", "reads")),
+    ],
+    "a view is complete after an outage of the archive": [
+        *(
+            op.deposit("ann", 10),
+            op.deposit("ann", 10),
+            op.pass_time(61),
+            op.archive(),
+            op.archive_outage("empty", "reads"),
+        ),
+    ],
+    "retention does not hide a restore from a table": [
+        *(op.deposit("ann", 10), op.back_up(), op.deposit("ann", 300), op.toggle_projections(), op.restore()),
+        *(op.print_flyer(f"flyer-{number}", "") for number in range(6)),
+        *(op.pass_time(7), op.retention(), op.deposit("ann", 10), op.toggle_projections()),
+    ],
+    "a trace says that effects are archived": [
+        *(op.print_flyer("flyer-1", "ann"), op.deposit("ann", 10), op.pass_time(61), op.archive()),
+        op.pass_time(7),
+    ],
+    "a deleted entity is not listed": [op.deposit("ann", 10), op.close_account("ann"), op.use_basket("basket-1")],
+    "an expired run leaves the archive": [
+        *(op.print_flyer("flyer-1", "ann"), op.pass_time(31), op.archive(), op.retention(), op.archive()),
+        *(op.pass_time(2400), op.archive()),
+    ],
+    "a shard that returns sends no receipt again": [
+        *(op.deposit("ann", 10), op.toggle_second_node(), *(op.deposit(each, 10) for each in op.SHOPPERS)),
+        *(op.toggle_second_node(), op.toggle_second_node(), op.toggle_second_node()),
+    ],
+    "a late signal is no entity": [op.approve_too_late("order-1")],
+    "short lives leave no rows": [op.short_lives(120)],
+    "a deleted entity leaves the old version of a table": [
+        op.deposit("ann", 10),
+        op.release("at once"),
+        op.close_account("ann"),
+    ],
+    "a workflow can be dropped after its runs have expired": [
+        *(
+            op.print_flyer("flyer-1", ""),
+            op.release("at once"),
+            op.pass_time(7),
+            op.retention(),
+            op.release("after diff"),
+        ),
+    ],
+}
+
+ON_POSTGRESQL: dict[str, list[Step]] = {
+    "projections go on after a copy": [
+        *(op.deposit("ann", 10), op.copy_journal(), op.deposit("ann", 10), op.copy_journal(), op.deposit("bob", 10)),
+    ],
+    "compact shrinks every table": [op.print_flyer("flyer-1", ""), op.pass_time(7), op.retention(), op.compact()],
+}
+
+
+@pytest.mark.parametrize("name", slow_after(3, ON_SQLITE))
+def test_on_sqlite(name: str) -> None:
+    run_sequence(ON_SQLITE[name], None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ON_POSTGRESQL)
+def test_on_postgresql(name: str, postgres: PostgresServer) -> None:
+    run_sequence(ON_POSTGRESQL[name], postgres)
