@@ -99,7 +99,7 @@ def gaps_of_page(page: GapPage, after: int = -1, until: int | None = None) -> It
 
 def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
     """One page for rows and pages of the same window and epoch."""
-    first, bits = min(each.first for each in (*rows, *pages)), 0
+    first, bits = min([row.first for row in rows] + [page.first for page in pages]), 0
     for row in rows:
         bits |= ((1 << row.last - row.first + 1) - 1) << row.first - first
     for page in pages:

@@ -115,23 +115,23 @@ async def _replay(
     skip_to_origin: Callable[[], Awaitable[bool]] | None,
 ) -> None:
     """Applies the events after ``recovery``. Only a long or archived stream is worth the search for an origin."""
-    ahead: dict[int, asyncio.Task[EventPage]] = {}
+    ahead: dict[int, asyncio.Future[EventPage]] = {}
     """Reads that are under way, by the sequence after which they begin."""
 
     def read(after: int) -> Coroutine[Any, Any, EventPage]:
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)
         return store.read_events(stream, after=after, limit=limit)
 
-    first = None
     if skip_to_origin is not None:
         with recent_events_only():
             first = await read(0)
         has_holes = bool(first.sequences) and first.sequences[-1] != len(first.sequences)
-        if ((first.more or has_holes) and await skip_to_origin()) or has_holes:
-            first = None
+        has_skipped = (first.more or has_holes) and await skip_to_origin()
+        if not has_skipped and not has_holes:
+            ahead[0] = asyncio.get_running_loop().create_future()
+            ahead[0].set_result(first)
     try:
-        while (page := first or await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
-            first = None
+        while (page := await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
             if (
                 max_sequence is not None
                 and page.sequences[0] > recovery.sequence + 1
