@@ -165,6 +165,24 @@ class ArchiveReader:
             records += some if is_whole else await self._log(some, shard, max(after, 0), until, wanted[shard])
         return records
 
+    async def check_segments(self, shard: int) -> None:
+        """Reads the segments that a read of the whole log may skip, because the database still has their records.
+
+        Those rows are deleted later, in the trust that the segment has them. Raises ``JournalError``.
+        """
+        after = 0
+        while await self.index.is_used() and (segments := await self.index.segments(shard, after=after, limit=1)):
+            segment, before = segments[0], segments[0].first - 1
+            rows = await self.index.read_log(shard, after=before, limit=1)
+            # If a record before the first row is in the segment alone, reading the log has needed the segment.
+            if (
+                rows
+                and rows[0].position <= segment.last
+                and not await self._lacks(rows, shard, before, rows[0].position)
+            ):
+                await self.loader.log(await self.index.location() or "", segment, before, segment.last)
+            after = segment.last
+
     async def _log(self, found: list[Recorded], shard: int, after: int, until: int, limit: int) -> list[Recorded]:
         """Replaces the archived part of ``found``. Only the first ``limit`` records are sure to have no hole."""
         records: list[Recorded] = []
