@@ -17,6 +17,7 @@ import msgspec
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
@@ -63,6 +64,8 @@ async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Sur
             async for position in _survey_shard(store, shard, found):
                 progress("read", done + position, total)
             await _check_head(store, shard, found)
+            if isinstance(archive := getattr(store, "archive", None), ArchiveReader):
+                await _retried(partial(archive.check_segments, shard.shard))
         except JournalCorrupt as error:
             _add(found, f"shard {shard.shard}: {error}")
         done += shard.head
