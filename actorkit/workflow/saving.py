@@ -39,7 +39,7 @@ class Saver:
         self._driver = driver
         self._channels = channels
         self.began_at = 0
-        self.key_scopes = "", ""
+        self.key_scopes: tuple[str, str] = "", ""
         """Part of the keys of entity commands, and of step functions. See ``identity.scopes_of``."""
         self.trace = NO_TRACE
         self.stored = 0
