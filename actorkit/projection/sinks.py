@@ -95,7 +95,7 @@ async def copy_place(source: AsyncEngine, target: AsyncEngine, name: str, versio
                 f"{target.url!r} already has a projection named {name}. To replace it, run `actorkit projection drop "
                 f"{name} --version {version} --force` on that database first."
             )
-        await db.execute(sa.insert(STATE), state._asdict())
+        await db.execute(sa.insert(STATE), dict(zip(STATE.columns.keys(), state, strict=True)))
         if cursors:
             await db.execute(sa.insert(CURSOR), [dict(row) for row in cursors])
         if letters:

@@ -88,7 +88,8 @@ async def _is_stored(store: Store, id: str, at: bytes) -> bool:
 
 async def _read_topic(sink: KafkaSink, source: bytes, index: sqlite3.Connection) -> None:
     # Without a group, the consumer gets all partitions and moves nobody's offsets.
-    options = options_for(aiokafka.AIOKafkaConsumer, sink) | {"auto_offset_reset": "earliest", "group_id": None}
+    options: dict[str, Any] = options_for(aiokafka.AIOKafkaConsumer, sink)
+    options.update(auto_offset_reset="earliest", group_id=None)
     consumer: Any = aiokafka.AIOKafkaConsumer(sink.topic, **options)
     try:
         await consumer.start()
