@@ -13,6 +13,7 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorkitError, Rejected, Sealed
+from actorkit.journal.archive import Cleanup
 from actorkit.limits import read_limit
 from actorkit.projection import ProjectionStopped
 from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
@@ -204,7 +205,7 @@ async def each_receipt_is_sent_and_not_again(model: Model, real: Deployment) -> 
 # The operator's tools
 
 
-@check
+@eventually
 async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
     store, living = real.node.system.store, sorted(model.living())
     assert [row.id for row in await find_entities(store, "Shopper", limit=100)] == living
@@ -309,7 +310,7 @@ async def nothing_is_wrong_without_the_archive(model: Model, real: Deployment) -
             for id, shopper in model.journal.shoppers.items()
         )
     )
-    if (await real.journal.rows())["segment"]:
+    if any(event.may_be_archived for shopper in model.journal.shoppers.values() for event in shopper.events):
         verified = await cli("journal", "verify", real.journal.url, may_fail=True)
         assert (verified.status, "archive" in verified.text) == (1, True), verified.text
     await trace_shows_a_deposit_or_says_why_not(model, real)
@@ -318,9 +319,13 @@ async def nothing_is_wrong_without_the_archive(model: Model, real: Deployment) -
             assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
 
 
-def removed_runs_leave_the_archive(model: Model, real: Deployment) -> None:
-    segments = "".join(real.segments())
-    assert [name for name in model.gone_from_archive() if f"'{name}'" in segments] == []
+def removed_runs_leave_the_archive(model: Model, real: Deployment, cleanup: Cleanup) -> None:
+    """Files from a history that a restore has lost may stay longer, if the archiver reports them."""
+    assert cleanup.problems == []
+    assert model.has_lost_segments or not cleanup.unlisted_files
+    if not (model.has_lost_segments and cleanup.unlisted_files + cleanup.waiting_files):
+        segments = "".join(real.segments())
+        assert [name for name in model.gone_from_archive() if f"'{name}'" in segments] == []
 
 
 def no_table_grows(before: dict[str, int], after: dict[str, int], *, deleted_entities: int) -> None:

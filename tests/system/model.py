@@ -8,10 +8,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import count
 
+from tests.system.application import BONUS_AFTER_H, KEEP_H, RETURNS_H, SHIPPING_H
 from tests.system.outside import START
 
-BONUS_AFTER_H, SHIPPING_H, RETURNS_H = 36, 30, 20
-KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5}
 KEY_WINDOW_H = 26
 ARCHIVE_AFTER_H = 27
 REPLACED_SEGMENTS_STAY_H = 30 * 24
@@ -117,6 +116,8 @@ class Model:
         self.release = 1
         self.projections_may_stop = False
         """True from a restore until the projections have next been checked."""
+        self.has_lost_segments = False
+        """True if the archive may have segments that a restore has taken from the journal's index."""
         self.effects: set[tuple[str, int]] = set()
         """Each action outside, with the incarnation of the run that asked for it."""
         self.garbled: set[str] = set()
@@ -328,7 +329,7 @@ class Model:
 
     def copy(self) -> None:
         """A copy has no archive, and the backups of the old journal are not for it."""
-        self.backup, self.journal.has_archive = None, False
+        self.backup, self.journal.has_archive, self.has_lost_segments = None, False, False
         for shopper in self.journal.shoppers.values():
             for event in shopper.events:
                 event.may_be_archived = False
@@ -338,4 +339,5 @@ class Model:
 
     def restore(self) -> None:
         assert self.backup is not None
+        self.has_lost_segments |= self.journal.has_archive
         self.journal, self.projections_may_stop = deepcopy(self.backup), True

@@ -96,7 +96,7 @@ async def buy(model: Model, real: Deployment, order: str, shopper: str) -> None:
     model.buy(order, shopper)
 
 
-@operation(order=orders_at("permit", "approval"), verdict=["yes", "garbled", "no"], weight=3)
+@operation(order=orders_at("permit", "approval"), verdict=["yes", "yes", "garbled", "no"], weight=8)
 async def approve(model: Model, real: Deployment, order: str, verdict: str) -> None:
     for garbled in (model.garbled, real.outside.garbled):
         (garbled.add if verdict == "garbled" else garbled.discard)(order)
@@ -132,7 +132,7 @@ async def toggle_schedule(model: Model, real: Deployment) -> None:
 # Operators
 
 
-@operation(hours=[31, 7, 61, 2400], weight=4)
+@operation(hours=[31, 7, 61, 2400], weight=5)
 async def pass_time(model: Model, real: Deployment, hours: int) -> None:
     model.now_h = real.clock.skipped_h = model.now_h + hours
 
@@ -178,7 +178,7 @@ async def release(model: Model, real: Deployment, how: str) -> None:
         await real.stop_oldest_node()
 
 
-@operation(order=orders_at("held"), weight=3)
+@operation(order=orders_at("held"), weight=5)
 async def rewind(model: Model, real: Deployment, order: str) -> None:
     for garbled in (model.garbled, real.outside.garbled):
         garbled.discard(order)
@@ -209,9 +209,12 @@ async def retention(model: Model, real: Deployment) -> None:
 @operation(weight=3)
 async def archive(model: Model, real: Deployment) -> None:
     age = timedelta(hours=ARCHIVE_AFTER_H)
-    await archive_journal(real.node.system.store, to=real.archive, older_than=age, now=real.clock.now())
+    store, now = real.node.system.store, real.clock.now()
+    result = await archive_journal(
+        store, to=real.archive, older_than=age, now=now, delete_unlisted=model.has_lost_segments
+    )
     model.archive()
-    checks.removed_runs_leave_the_archive(model, real)
+    checks.removed_runs_leave_the_archive(model, real, result.cleanup)
 
 
 @operation(

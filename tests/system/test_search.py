@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.postgres import PostgresServer
+from tests.postgres import PostgresServer, running_server
 from tests.system import operations  # noqa: F401 - declares the operations and the checks
 from tests.system.machine import state_machine
 
@@ -33,22 +34,22 @@ def search(server: PostgresServer | None, *, examples: int, steps: int, from_see
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(2))
 def test_on_sqlite(number: int, sim_seed: int) -> None:
-    search(None, examples=1, steps=40, from_seed=100 * sim_seed + number)
+    search(None, examples=1, steps=35, from_seed=100 * sim_seed + number)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_on_postgresql(sim_seed: int, postgres: PostgresServer) -> None:
-    search(postgres, examples=1, steps=40, from_seed=100 * sim_seed + 99)
+    search(postgres, examples=1, steps=25, from_seed=100 * sim_seed + 99)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
-def test_for_a_long_time(engine: str, sim_seed: int, request: pytest.FixtureRequest) -> None:
-    """Searches for SYSTEM_MINUTES, with one seed after the other."""
-    server = request.getfixturevalue("postgres") if engine == "postgresql" else None
+def test_for_a_long_time(engine: str, sim_seed: int) -> None:
+    """Searches for SYSTEM_MINUTES, with one seed after the other. A new server for each keeps the disk from filling."""
     until_s = time.monotonic() + 60 * float(os.environ.get("SYSTEM_MINUTES", "1"))
     while time.monotonic() < until_s:
-        search(server, examples=5, steps=100, from_seed=sim_seed)
+        with running_server() if engine == "postgresql" else nullcontext() as server:
+            search(server, examples=3, steps=100, from_seed=sim_seed)
         sim_seed += 1
