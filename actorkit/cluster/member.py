@@ -46,8 +46,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """The newest version of the wire protocol that the node supports."""
     client: bool = False
     """Whether the member is a client. A client's status stays `JOINING`, so no member depends on reaching it."""
-    reserved: None = None
-    """Unused. It makes the stored record longer than that of 0.2.0, by which a journal tells the releases apart."""
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()

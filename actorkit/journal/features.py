@@ -15,6 +15,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, TypeAlias, get_args
 
+import msgspec
+
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Feature, MemberStore
 
@@ -28,7 +30,8 @@ Heartbeats: TypeAlias = Mapping[str, int]
 _PREFIX: Final = "feature:"
 _RECORD_7F5FD7A: Final = b"\x92\x98"
 """How a member record of 7f5fd7a begins: a pair whose first item has eight fields. Later releases have more fields."""
-_RECORD_0_2_0: Final = b"\x92\x9a"
+_PROTOCOL_FIELD, _PROTOCOL_0_2_0 = 8, 2
+"""The place of ``Member.protocol`` in a member record, and its value in 0.2.0."""
 _SILENT_POLLS: Final = 12
 _POLL_S: Final = 0.25
 """A member that is silent for all polls, which last as long as the default lease, has stopped."""
@@ -51,7 +54,14 @@ def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
 
 
 def _misreads(record: bytes, feature: Feature) -> bool:
-    return record.startswith(_RECORD_7F5FD7A) or (feature == "packing" and record.startswith(_RECORD_0_2_0))
+    return record.startswith(_RECORD_7F5FD7A) or (feature == "packing" and _is_of_0_2_0(record))
+
+
+def _is_of_0_2_0(record: bytes) -> bool:
+    try:
+        return bool(msgspec.msgpack.decode(record)[0][_PROTOCOL_FIELD] == _PROTOCOL_0_2_0)
+    except (msgspec.DecodeError, LookupError, TypeError):
+        return False
 
 
 def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:

@@ -45,8 +45,10 @@ __all__ = [
     "encode",
 ]
 
-PROTOCOL_VERSIONS: Final = (1, 2)
-"""The oldest and the newest that this program speaks. A release that raises one keeps the other for one release."""
+PROTOCOL_VERSIONS: Final = (1, 3)
+"""The oldest and the newest that this program speaks. A release that raises one keeps the other for one release.
+
+Version 3 has the messages of version 2. A journal tells by it that a node can read packed gaps."""
 
 NONCE_BYTES: Final = 32
 SECRET_MIN_BYTES: Final = 16

@@ -10,8 +10,9 @@ import msgspec
 import pytest
 
 from actorkit import ActorSystem, Run, workflow
-from actorkit.cluster.member import Status
+from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError
+from actorkit.ids import NodeId
 from actorkit.journal import packed_gaps
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.copying import copy_journal
@@ -73,7 +74,8 @@ async def test_a_journal_of_an_earlier_release_is_packed_only_on_request(tmp_pat
 
 
 async def test_packing_waits_for_the_nodes_of_release_0_2_0(tmp_path):
-    store, record = SqliteJournal(tmp_path / "journal.db"), msgspec.msgpack.encode(([None] * 10, {}))
+    store = SqliteJournal(tmp_path / "journal.db")
+    record = msgspec.msgpack.encode((Member(NodeId("old", "1"), "", protocol=2), {}))
 
     async def heartbeats():
         while True:
