@@ -58,6 +58,11 @@ def _living(base: type[Any] = PersistentActor) -> list[type[Any]]:
     return [each for cls in base.__subclasses__() for each in (cls, *_living(cls))]
 
 
+def _has_two_accounts() -> bool:
+    """Some tests have a class named like the ``Account`` of all, and one collection does not always free it."""
+    return sum(cls.entity_type is not None and cls.entity_type.name == "account" for cls in _living()) > 1
+
+
 _survivors: set[int] = set()
 """The ids of the entity classes that the last collection left."""
 
@@ -69,9 +74,9 @@ def steady_entity_classes() -> Iterator[None]:
     A node takes all living classes for its program. A leftover class could share the name of a test's own class, and
     one that was collected between two starts would turn a rollback into a new release.
     """
-    if set(map(id, _living())) != _survivors:
+    if set(map(id, _living())) != _survivors or _has_two_accounts():
         gc.collect()
-        if set(map(id, _living())) <= _survivors:
+        if set(map(id, _living())) <= _survivors and not _has_two_accounts():
             # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
             gc.freeze()
     kept = _living()

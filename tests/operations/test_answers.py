@@ -7,7 +7,7 @@ from urllib.parse import quote
 import msgspec
 import pytest
 from click.testing import CliRunner
-from prometheus_client import REGISTRY, Gauge
+from prometheus_client import REGISTRY, Gauge, generate_latest
 
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.cli.main import main
@@ -123,12 +123,14 @@ async def test_values_that_json_lacks_are_shown(tmp_path):
 
 
 async def test_any_answer_over_the_limit_is_replaced(tmp_path, monkeypatch):
-    monkeypatch.setattr(guard, "ANSWER_MAX_BYTES", 100_000)
+    # Other tests have left their metrics in the registry.
+    limit_bytes = len(generate_latest(REGISTRY)) + 100_000
+    monkeypatch.setattr(guard, "ANSWER_MAX_BYTES", limit_bytes)
     async with node(tmp_path) as it:
         assert (await ask(it.address, "/metrics")).status == 200
         gauge = Gauge("port_test_large", "One long label.", ["text"])
         try:
-            gauge.labels("x" * 100_000).set(1)
+            gauge.labels("x" * limit_bytes).set(1)
             answer = await ask(it.address, "/metrics")
         finally:
             REGISTRY.unregister(gauge)

@@ -310,7 +310,7 @@ async def test_a_reminder_comes_only_when_its_commands_events_are_durable(nodes:
 
 
 async def test_a_reminder_that_is_set_again_each_time_repeats_until_it_is_forgotten(nodes: Nodes) -> None:
-    system = await nodes.start()
+    system = await nodes.start(entities=[Account])
     caller = system.get(Caller, "c")
     await caller.remind_every("tick", 10.0)
     await asyncio.sleep(35)
