@@ -57,6 +57,8 @@ _FOLDED_AT_ONCE: Final = 50
 _ATTEMPTS: Final = 12
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
+_NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
+_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement IdPageStore."
 
 
 class Openings:
@@ -72,6 +74,7 @@ class Openings:
         self._recoveries = asyncio.Semaphore(services.settings.recoveries_max)
         self._archive_recoveries = asyncio.Semaphore(services.settings.recoveries_max)
         """Recoveries that read the archive queue apart, so that a slow archive holds up no other entity."""
+        self._warned_of_random_keys = False
 
     async def open_many(self, entities: Sequence[Entity]) -> None:
         """Opens entities that come into memory. Returns when those with short streams are open; others go on alone."""
@@ -124,6 +127,9 @@ class Openings:
 
     async def _read_removals(self, entities: Sequence[Entity]) -> None:
         counts = await removal_counts(self._services.store, [each.stream for each in entities])
+        if counts is None and not self._warned_of_random_keys:
+            self._warned_of_random_keys = True
+            _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
         for number, entity in enumerate(entities):
             entity.removals = None if counts is None else counts[number]
 

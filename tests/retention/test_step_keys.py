@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Debounce, Rejected, Run, step, step_key, workflow
 from actorkit.errors import JournalUnavailable
@@ -244,6 +245,17 @@ async def test_the_commands_of_a_reused_id_act_again(actor_system, counts_remova
         with pytest.raises(Rejected, match="retention has removed it"):
             await system.get(noting, "x").cancel()
     assert await faults_of(journal) == []
+
+
+@pytest.mark.parametrize(("counts_removals", "warnings"), [(True, 0), (False, 1)])
+async def test_a_node_warns_once_if_its_runs_get_random_keys(actor_system, counts_removals, warnings):
+    journal = MemoryJournal()
+    journal.counts_removals = counts_removals
+    system = await actor_system(Notebook, journal=journal)
+    with capture_logs() as logged:
+        for id in "xy":
+            await system.get(noting, id).start()
+    assert [line["event"] for line in logged].count("workflow.random_step_keys") == warnings
 
 
 async def test_a_run_that_a_step_debounces_keeps_its_id(actor_system):
