@@ -183,8 +183,9 @@ def state_machine(server: PostgresServer | None, seed: int) -> type[RuleBasedSta
             def draw(choices: Sequence[Any]) -> Any:
                 return data.draw(st.sampled_from(random.sample(choices, len(choices))))
 
-            possible = [each for each in OPERATIONS if each.is_possible(model)]
-            chosen = draw([each for each in possible for _ in range(each.weight + 2 * (each not in used))])
+            possible = {repr(each): each for each in OPERATIONS if each.is_possible(model)}
+            weights = {name: each.weight + 2 * (each not in used) for name, each in possible.items()}
+            chosen = possible[draw([name for name, weight in weights.items() for _ in range(weight)])]
             self.trial.perform(chosen(*map(draw, chosen.options(model))))
 
         def teardown(self) -> None:

@@ -98,6 +98,8 @@ class Journal:
     basket_versions: Counter[str] = field(default_factory=Counter)
     runs: dict[str, Run] = field(default_factory=dict)
     removals: Counter[str] = field(default_factory=Counter)
+    late_calls_h: dict[str, int] = field(default_factory=dict)
+    """When an id without a run last rejected a call. The rejection is stored until a sweep after its key's expiry."""
     queue: list[str] = field(default_factory=list)
     """The orders at the limit. The first one holds the permit."""
     next_tick_h: int | None = None
@@ -219,6 +221,8 @@ class Model:
 
     def approve(self, id: str, *, granted: bool) -> bool:
         if (run := self.order(id)) is None:
+            self.journal.late_calls_h[f"buy/{id}"] = self.now_h
+            self.journal.dropped_from_archive_h.pop(f"buy/{id}", None)
             return False
         run.keyed_h = self.now_h
         if run.is_open and run.approved is None:
@@ -304,6 +308,8 @@ class Model:
     # Maintenance
 
     def sweep(self) -> None:
+        calls = self.journal.late_calls_h.items()
+        self.journal.late_calls_h = {name: at_h for name, at_h in calls if at_h + KEY_WINDOW_H > self.now_h}
         for run in list(self.journal.runs.values()):
             parent = self.order(run.id) if run.workflow == "dispatch" else None
             is_needed = run.keyed_h + KEY_WINDOW_H > self.now_h or (parent is not None and parent.is_open)
@@ -317,7 +323,7 @@ class Model:
             for event in shopper.events:
                 event.may_be_archived |= event.at_h + ARCHIVE_AFTER_H <= self.now_h
         self.journal.has_archive = True
-        for name in self.journal.removals.keys() - self.journal.runs.keys():
+        for name in self.journal.removals.keys() - self.journal.runs.keys() - self.journal.late_calls_h.keys():
             self.journal.dropped_from_archive_h.setdefault(name, self.now_h)
         if self.backup_h + REPLACED_SEGMENTS_STAY_H <= self.now_h:
             self.backup = None  # it may list segments that this pass has deleted

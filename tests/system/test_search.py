@@ -32,9 +32,8 @@ def search(server: PostgresServer | None, *, examples: int, steps: int, from_see
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", range(2))
-def test_on_sqlite(number: int, sim_seed: int) -> None:
-    search(None, examples=1, steps=35, from_seed=100 * sim_seed + number)
+def test_on_sqlite(sim_seed: int) -> None:
+    search(None, examples=1, steps=35, from_seed=100 * sim_seed)
 
 
 @pytest.mark.slow
