@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -10,6 +11,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.postgres import PostgresServer
+
+
+def _listens(path: Path) -> bool:
+    """The socket's file exists a moment before it accepts connections."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
 
 
 @contextmanager
@@ -29,7 +36,7 @@ def running_pgbouncer(server: PostgresServer, mode: str) -> Iterator[str]:
         process = subprocess.Popen([program, "ini"], cwd=directory, user=user, stderr=subprocess.DEVNULL)
         try:
             until_s = time.monotonic() + 30
-            while not (directory / ".s.PGSQL.5432").exists():
+            while not _listens(directory / ".s.PGSQL.5432"):
                 assert process.poll() is None, "PgBouncer has exited"
                 assert time.monotonic() < until_s, "PgBouncer does not listen"
                 time.sleep(0.01)
