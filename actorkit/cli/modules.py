@@ -46,7 +46,7 @@ def _search_current_directory() -> None:
 
 
 def _import_stored_name(name: str) -> ModuleType:
-    """Whoever can write to the journal chooses this name. Raises ``OutsideProject``, and what the import raises."""
+    """Any writer of the journal can choose this name. Raises ``OutsideProject``, and what the import raises."""
     if name == _DEMO_ENTITIES and _is_bundled(name):
         return import_user_module(name)
     _search_current_directory()

@@ -129,7 +129,7 @@ class OperationsPort:
         return await handler(request)
 
     def _check_unnamed_drain(self, request: web.Request) -> None:
-        """``actorkit drain`` of 0.2.0 names no node, and takes whoever answers at an address for the one that it means.
+        """``actorkit drain`` of 0.2.0 names no node, and drains any node that answers at the address.
 
         Only its HTTP library tells it from a script that drains the local node on purpose.
         """
