@@ -84,7 +84,7 @@ test-slow: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'slow and not long' $(PYTEST_ARGS)
 
 # These rely on asyncio, annotations, frames, bytecode, sqlite3 or the garbage collector. Each Python runs them.
-CPYTHON_TESTS := tests/cpython tests/costs tests/test_gc_tuning.py tests/persistence/test_fingerprint.py \
+CPYTHON_TESTS := tests/cpython tests/costs tests/node/test_gc_tuning.py tests/serialization/test_fingerprint.py \
 	tests/simulation/test_guards.py tests/simulation/test_loop.py tests/testing/test_workflows.py \
 	tests/compatibility/test_deprecated.py tests/erasure/test_vault.py
 # The oldest and the newest Python also run the tests of workflows, entities and actors.
@@ -100,13 +100,13 @@ DEPENDENCY_TESTS := tests/schedules/test_cron.py tests/schedules/test_dialects.p
 DEPENDENCY_TESTS += tests/wire tests/remoting/test_websockets.py # msgpack, aiohttp
 DEPENDENCY_TESTS += tests/readmodel/test_documents.py tests/readmodel/test_other_threads.py # pycrdt
 DEPENDENCY_TESTS += tests/console/test_pages.py # jinja2
-DEPENDENCY_TESTS += tests/test_cli.py tests/cli/test_options.py # click, rich, aiosqlite
+DEPENDENCY_TESTS += tests/cli/test_running_node.py tests/cli/test_options.py # click, rich, aiosqlite
 DEPENDENCY_TESTS += tests/operations # prometheus-client
 DEPENDENCY_TESTS += tests/journal/test_postgres_failures.py::$(SCRAM_TEST) # scramp
 DEPENDENCY_TESTS += tests/journal/test_postgres_contract.py # asyncpg
 DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
-DEPENDENCY_TESTS += tests/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
-DEPENDENCY_TESTS += tests/test_otel.py --deselect tests/test_otel.py::test_a_fastapi_request # opentelemetry-api
+DEPENDENCY_TESTS += tests/serialization/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
+DEPENDENCY_TESTS += tests/otel/test_otel.py --deselect tests/otel/test_otel.py::test_a_fastapi_request # opentelemetry-api
 DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography
 DEPENDENCY_TESTS += tests/archive/test_everyday_use.py tests/archive/test_s3_requests.py # zstandard, obstore
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
@@ -138,7 +138,7 @@ test-system: $(VENV)/.ready-to-develop
 
 # Each starts from a new environment with the locked versions, and then changes them.
 test-newest: VERSIONS = --upgrade --upgrade-strategy eager -e '.[dev]'
-test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.lowest_versions)
+test-lowest: VERSIONS = --no-warn-conflicts $$(build/lowest/bin/python -m tests.support.lowest_versions)
 test-newest test-lowest: test-%:
 	rm -rf build/$*
 	$(MAKE) VENV=build/$* build/$*/.ready-to-develop
@@ -155,7 +155,7 @@ coverage: $(VENV)/.ready-to-develop
 	$(BIN)/python -m coverage run $(PYTEST) -m 'not long' --timeout 600 $(PYTEST_ARGS); status=$$?; \
 		$(BIN)/python -m coverage combine --quiet && \
 		$(BIN)/python -m coverage json --quiet -o build/coverage/report.json && \
-		$(BIN)/python -m tests.coverage_report build/coverage/report.json && exit $$status
+		$(BIN)/python -m tests.support.coverage_report build/coverage/report.json && exit $$status
 
 # A failing run is made smaller and kept where the tests of seeds run it again.
 simulate: $(VENV)/.ready-to-develop
@@ -218,9 +218,9 @@ $(VENV)/.ready-to-run: pyproject.toml $(LOCK) | $(BIN)/python
 
 $(VENV)/.ready-to-develop: pyproject.toml $(LOCK) | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
-	$(BIN)/python -m tests.programs
+	$(BIN)/python -m tests.support.programs
 	@touch $(VENV)/.ready-to-run $@
 
 $(ENVIRONMENTS)/%/.ready: pyproject.toml $(LOCK) | $(VENV)/.ready-to-develop
-	$(BIN)/python -m tests.environments $* $(@D) $(LOCK) $(if $(filter $(OLDEST),$*),--lowest)
+	$(BIN)/python -m tests.support.environments $* $(@D) $(LOCK) $(if $(filter $(OLDEST),$*),--lowest)
 	@touch $@

@@ -19,7 +19,7 @@ from uuid import uuid4
 import click
 
 from bench.measure import scratch
-from tests.postgres import running_server
+from tests.support.postgres import running_server
 
 THIS_TREE = Path(__file__).resolve().parents[1]
 _PROGRAM = """

@@ -11,7 +11,7 @@ import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from actorkit import PersistentActor
-from tests.postgres import PostgresServer, running_server
+from tests.support.postgres import PostgresServer, running_server
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
 # depend on earlier runs.

@@ -26,7 +26,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_outcome
 from bench.measure import resident_mib, result, scratch
 from bench.pools import Counter
-from tests.postgres import running_server
+from tests.support.postgres import running_server
 
 KEYS = {1: 1_000_000, 1_000: 5_000_000}
 """The number of stored keys, by the number of entities."""

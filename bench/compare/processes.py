@@ -17,7 +17,7 @@ import psutil
 
 from bench.compare.environments import ROOT, conda_forge
 from bench.processes import free_port
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
 POSTGRES_SETTINGS = ("server_version", "fsync", "synchronous_commit", "wal_sync_method", "shared_buffers")

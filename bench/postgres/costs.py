@@ -25,7 +25,7 @@ import actorkit
 from actorkit import ActorSystem, OutcomeUnknown, Unavailable
 from bench.pools import Counter
 from examples.wallet.domain import Wallet, Way, transfer
-from tests.postgres import PostgresServer, running_server
+from tests.support.postgres import PostgresServer, running_server
 
 ENTITIES = 1_000
 IN_FLIGHT = 1_000

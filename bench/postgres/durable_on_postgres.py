@@ -18,7 +18,7 @@ from bench.commands.durable_commands import COMMANDS_EACH, ENTITIES, IN_FLIGHT, 
 from bench.commands.latency import median_ms
 from bench.measure import interleaved, result
 from bench.pools import Counter
-from tests.postgres import PostgresServer, running_server
+from tests.support.postgres import PostgresServer, running_server
 
 TARGET = 0.3
 TARGET_ONE = 1.1

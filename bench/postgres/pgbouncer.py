@@ -11,8 +11,8 @@ import sys
 from statistics import median
 
 from bench.against_checkout import THIS_TREE, commands_per_second
-from tests.pgbouncer import running_pgbouncer
-from tests.postgres import running_server
+from tests.support.pgbouncer import running_pgbouncer
+from tests.support.postgres import running_server
 
 TARGET = 0.8
 

@@ -30,7 +30,7 @@ from actorkit.projection import Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.engine import engine_of
 from actorkit.projection.kept import upsert
 from bench.measure import interleaved, result, scratch
-from tests.postgres import running_server
+from tests.support.postgres import running_server
 
 EVENTS, ENTITIES = 100_000, 20_000
 APPENDS = 5_000

@@ -23,6 +23,7 @@ async def deadlines() -> Deadlines:
     return Deadlines(asyncio.get_running_loop())
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize("start_s", [0.0, 0.013, 0.049, 0.05, 7.77])
 @pytest.mark.parametrize("delay_s", [0.0, 0.001, 0.05, 0.123, 5.0])
 async def test_everything_expires_within_100_ms_after_its_deadline(
@@ -104,6 +105,7 @@ async def test_the_sweep_rests_when_nothing_is_in_flight(deadlines: Deadlines) -
     assert len(late.expired_at) == 1
 
 
+@pytest.mark.verifies("P9")
 async def test_memory_is_bounded_by_what_is_in_flight_however_long_the_deadlines(deadlines: Deadlines) -> None:
     keep = Item()
     deadlines.within(100_000.0)[keep] = None

@@ -65,6 +65,7 @@ STRATEGY = SupervisionStrategy(
 )
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize("seed", range(40))
 async def test_every_ask_ends_in_time_and_tells_the_truth(seed: int) -> None:
     rng = random.Random(seed)

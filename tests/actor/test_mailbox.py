@@ -39,6 +39,7 @@ async def closed(runtime: ActorRuntime, mailbox: int) -> tuple[Closed, ActorRef[
     return actor, ref
 
 
+@pytest.mark.verifies("P9")
 async def test_tell_on_a_full_mailbox_raises_overloaded_and_delivers_nothing(runtime: ActorRuntime) -> None:
     actor, ref = await closed(runtime, 2)
     ref.tell(1)

@@ -43,6 +43,7 @@ def future() -> asyncio.Future[Any]:
     return asyncio.get_running_loop().create_future()
 
 
+@pytest.mark.verifies("P4")
 async def test_messages_of_one_sender_arrive_in_order_tells_and_asks_alike(runtime: ActorRuntime) -> None:
     actor = Recorder()
     ref = runtime.spawn(lambda: actor)
@@ -189,6 +190,7 @@ async def test_exceptions_that_are_no_exception_are_failures_too(runtime: ActorR
     assert await ref.ask("works") == "works"
 
 
+@pytest.mark.verifies("P10")
 async def test_an_ask_whose_message_waits_at_the_deadline_is_surely_not_executed(runtime: ActorRuntime) -> None:
     actor = Slow()
     ref = runtime.spawn(lambda: actor)

@@ -5,12 +5,13 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
 import pytest
+
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +37,7 @@ def service(directory, word_delay_s):
         )
     try:
         with httpx.Client(base_url=f"http://127.0.0.1:{port}/tenants/", timeout=60, trust_env=False) as client:
-            until(lambda: process.poll() is not None or is_up(client))
+            block_until(lambda: process.poll() is not None or is_up(client))
             assert process.poll() is None, (directory / "log").read_text()
             yield client
     finally:
@@ -49,13 +50,6 @@ def is_up(client):
         return client.get("nobody").is_success
     except httpx.TransportError:
         return False
-
-
-def until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def events(client, path, *, after=None, stop_at=None):
@@ -111,7 +105,7 @@ def test_a_turn_survives_two_kills_with_no_finished_request_repeated_and_an_exac
         ]
         client.post("acme/reports").raise_for_status()
         expected = f"{used['tokens']} tokens in 3 model requests"
-        until(lambda: any(expected in file.read_text() for file in (tmp_path / "outbox").glob("report-*")))
+        block_until(lambda: any(expected in file.read_text() for file in (tmp_path / "outbox").glob("report-*")))
 
         assert events(client, "acme" + TURN, after=1_000) == [done]
         assert events(client, "acme/conversations/c", after=1_000)[0][1] == "failed"

@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from tests.alerts.prometheus import DEPLOY, RULES, program, promtool, rules
-from tests.replication.kit import until
+from tests.support.waiting import until
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 SERVICES = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]

@@ -18,7 +18,7 @@ from actorkit.operations.exposition import exposition
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.alerts.app import AlertShelf, AlertTill
 from tests.alerts.prometheus import promtool, samples_of
-from tests.replication.kit import until
+from tests.support.waiting import until
 
 ODD = 'a "quoted" \\ back\\nslash, {brace}\nand ü ☃'
 

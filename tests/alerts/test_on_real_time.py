@@ -18,8 +18,9 @@ from actorkit.projection.kafka import KafkaSink
 from actorkit.projection.verifying import verify_table
 from tests.alerts.app import DEFECTS, AlertShelf, AlertSold, AlertTill, scenario
 from tests.archive.kit import LastYear, archive
-from tests.replication.kit import cli, until
+from tests.replication.kit import cli
 from tests.replication.pair import running_pair
+from tests.support.waiting import until
 
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=120))
 """A pause of a busy machine must not look like an unreachable journal."""

@@ -25,7 +25,7 @@ from tests.archive.kit import AGE, JAR, SHARDS, ArchiveJar, LastYear, everything
 from tests.archive.test_command_line import actorkit
 from tests.archive.test_model import STREAMS, Killed, append_some, compare, dying
 from tests.compatibility.history import unpack_release
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 
 START = datetime(2020, 1, 1, tzinfo=UTC)
 AT_ONCE = {"keep_replaced": timedelta(0)}
@@ -66,6 +66,7 @@ async def read_afresh(store):
     return await everything(store)
 
 
+@pytest.mark.verifies("P22")
 async def test_removed_records_leave_the_files_after_the_grace_period(store, cold):
     await add(store, "run/gone", "jar/stays")
     await run_on(0, store, cold)
@@ -102,6 +103,7 @@ async def test_nothing_grows_when_nothing_lives(store, cold):
         await run_on(201, store, cold)
 
 
+@pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(1, range(2)))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):
     """Two runs overlap, and are killed at random writes."""
@@ -221,6 +223,7 @@ async def test_a_backup_that_is_restored_in_time_keeps_its_files(backed_up, cold
         assert len(segment_files(cold)) == len(list(cold.glob("notes/journals/*"))) == 1
 
 
+@pytest.mark.verifies("P22")
 async def test_a_late_restore_lacks_only_removed_records_and_says_so(backed_up, cold):
     async with opened(f"sqlite:///{backed_up}") as store:
         assert (await run_on(31, store, cold)).deleted_files == 1
@@ -246,6 +249,7 @@ async def test_a_late_restore_lacks_only_removed_records_and_says_so(backed_up, 
         assert len(await store.read_stream("run/trimmed", after=0, limit=9)) == 2
 
 
+@pytest.mark.verifies("P22")
 @pytest.mark.parametrize("same_place", [False, True])
 async def test_a_copy_that_shares_the_archive_deletes_nothing(backed_up, cold, tmp_path, same_place):
     """A clone on another machine can have the same path. Here the two take turns at it."""

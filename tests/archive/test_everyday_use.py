@@ -157,6 +157,7 @@ DAMAGES = {
 }
 
 
+@pytest.mark.verifies("P22")
 @pytest.mark.parametrize("damage", DAMAGES)
 async def test_a_damaged_segment_is_an_error_that_names_it(tmp_path, cold, damage):
     url = f"sqlite:///{tmp_path}/journal.db"

@@ -11,7 +11,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import ArchiveSettings
 from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
 from tests.archive.kit import SHARDS, archive_until, in_database
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 
 STREAMS = {"jar/a": 0, "jar/b": 0, "jar/ü\0": 0, "pot/c": 1, "pot/outcomes-only": 1}
 KEYS = ["k1", "k2", "k3", "ключ", ""]
@@ -89,6 +89,7 @@ def dying(write, writes_left):
     return write_or_die
 
 
+@pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(2, range(4)))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):
     rng, model, times, sequences = random.Random(seed), MemoryJournal(), count(2), dict.fromkeys(STREAMS, 0)

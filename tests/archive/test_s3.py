@@ -22,7 +22,7 @@ from tests.archive.kit import JAR, SHARDS, ArchiveJar, archive, everything, fill
 from tests.archive.test_cleaning import remove
 from tests.archive.test_command_line import actorkit
 from tests.processes.ports import free_port
-from tests.programs import directory_of
+from tests.support.programs import directory_of
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -33,7 +33,9 @@ KEY_ID, SECRET = f"id{secrets.token_hex(8)}", secrets.token_hex(16)
 def weed():
     program = directory_of("seaweedfs") / "bin" / "weed"
     if not program.exists():
-        subprocess.run([sys.executable, "-m", "tests.programs", "seaweedfs", directory_of("seaweedfs")], check=True)
+        subprocess.run(
+            [sys.executable, "-m", "tests.support.programs", "seaweedfs", directory_of("seaweedfs")], check=True
+        )
     return program
 
 

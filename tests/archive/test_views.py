@@ -13,7 +13,8 @@ from actorkit.journal.archive.files import _Directory
 from actorkit.journal.memory import MemoryJournal
 from tests.archive.kit import SHARDS, LastYear, archive, segment_files
 from tests.persistence.kit import ScriptedJournal, settings
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 UNLUCKY = set()
 
@@ -54,12 +55,7 @@ def shown(system):
     return {id: entry.value for id, entry in system.view(ViewedShelf.units).items().items()}
 
 
-async def until(condition):
-    async with asyncio.timeout(90):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
+@pytest.mark.verifies("P6")
 @pytest.mark.parametrize("fault", ["unmounted", "damaged", "unreachable"])
 async def test_a_node_is_not_ready_until_it_has_read_the_archive(tmp_path, cold, fault, monkeypatch):
     url, old = f"sqlite:///{tmp_path}/journal.db", {f"old{n}": 2 for n in range(20)}
@@ -139,6 +135,7 @@ async def test_views_follow_a_journal_that_goes_back_under_a_running_node():
         assert shown(system)["changed"] == 6
 
 
+@pytest.mark.verifies("P6")
 @pytest.mark.slow
 async def test_the_views_of_two_nodes_follow_a_standby_that_lagged():
     with tempfile.TemporaryDirectory(prefix="ak-") as one, tempfile.TemporaryDirectory(prefix="ak-") as other:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +17,7 @@ from yarl import URL
 from examples.capacity_service.node import Node
 from examples.capacity_service.openapi import document
 from examples.capacity_service.settings import Address, NodeSettings
+from tests.support.waiting import until
 
 DOCUMENT = document()
 
@@ -124,12 +124,6 @@ def _fits(template: str, path: str) -> bool:
     prefix, brace, _ = template.partition("{")
     value = path.removeprefix(prefix)
     return value not in ("", path) and "/" not in value if brace else path == template
-
-
-async def until(true: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not true():
-            await asyncio.sleep(0)
 
 
 @asynccontextmanager

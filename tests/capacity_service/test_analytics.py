@@ -23,7 +23,7 @@ from examples.capacity_service.domain import InsufficientCapacity, PoolChange
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.plots import answers, draw
 from examples.capacity_service.replay import BOOKINGS_FILE
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow
 
@@ -66,6 +66,7 @@ async def last_states(projections: Projections) -> dict[str, tuple[int, int]]:
         return {row.pool: (row.capacity, row.reserved) for row in await db.execute(rows)}
 
 
+@pytest.mark.verifies("P18")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_table_rebuild_and_files_have_the_numbers_of_the_bookings(
     engine: str, tmp_path: Path, request: pytest.FixtureRequest

@@ -347,6 +347,7 @@ async def test_the_limit(service: Client) -> None:
 # ------------------------------------------------------------------------------------------------ consistency tokens
 
 
+@pytest.mark.verifies("P6")
 async def test_read_your_writes(service: Client) -> None:
     created = await service.pool("p", 10)
     reserved = await service.reserve("p", 4)

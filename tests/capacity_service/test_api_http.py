@@ -17,7 +17,8 @@ from examples.capacity_service import http
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.http import Stage
 from examples.capacity_service.node import Node
-from tests.capacity_service.service import DOCUMENT, Client, serving, settings, until
+from tests.capacity_service.service import DOCUMENT, Client, serving, settings
+from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json"}
 CALLS = ("pools", "reserve", "release", "availability")
@@ -40,6 +41,7 @@ async def test_bodies(service: Client, call: str, body: bytes, headers: dict[str
     assert (await service.request("POST", f"/rpc/{call}", data=body, headers=headers)).problem == problem
 
 
+@pytest.mark.verifies("P13")
 async def test_a_body_of_64_kib_is_taken(service: Client) -> None:
     body = b"{}" + b" " * 65_534
     assert (await service.request("POST", "/rpc/availability", data=body, headers=JSON)).status == 200
@@ -66,6 +68,7 @@ async def test_head_works_wherever_get_does(service: Client) -> None:
     writer.close()
 
 
+@pytest.mark.verifies("P13")
 @pytest.mark.parametrize(
     "headers", [{"Host": "evil.example"}, {"Origin": "http://evil.example"}, {"Host": "evil.example:80"}]
 )
@@ -93,6 +96,7 @@ async def test_unknown_paths(service: Client, path: str) -> None:
     assert (await service.get(path)).problem == "not-found"
 
 
+@pytest.mark.verifies("P13")
 async def test_tokens(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     file.write_text("# two of them\nfirst\nsecond\n")
@@ -113,6 +117,7 @@ async def test_tokens(tmp_path: Path) -> None:
 # ----------------------------------------------------------------------------------------------- how calls may end
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize(
     ("error", "status", "problem", "retryable"),
     [
@@ -171,6 +176,7 @@ async def test_calls_get_what_is_left_of_the_deadline(tmp_path: Path, monkeypatc
         assert len(deadlines) == 2
 
 
+@pytest.mark.verifies("P9")
 async def test_too_many_requests_at_once_are_overload(service: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     await service.pool("p")
     monkeypatch.setattr(http, "REQUESTS_MAX", 0)
@@ -180,6 +186,7 @@ async def test_too_many_requests_at_once_are_overload(service: Client, monkeypat
     assert (await service.reserve("p")).status == 200
 
 
+@pytest.mark.verifies("callers disconnect")
 async def test_a_client_that_hangs_up_cancels_no_write(service: Client) -> None:
     await service.pool("p", 5)
     host, port = service.node.http_address.split(":")

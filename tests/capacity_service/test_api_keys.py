@@ -143,6 +143,7 @@ async def test_beyond_the_limit_new_keys_get_429_and_old_ones_are_not_forgotten(
         assert (await service.get("/rpc/pools/p")).body["reserved"] == 4
 
 
+@pytest.mark.verifies("P3")
 async def test_everything_is_remembered_through_a_restart(tmp_path: Path) -> None:
     async with serving(settings(tmp_path)) as service:
         await service.pool("p", 5, region="north", labels={"a": "b"})

@@ -397,6 +397,7 @@ async def test_it_serves_on_when_whoever_reads_what_it_writes_has_gone(tmp_path:
         assert (await running.stop()).status == 0
 
 
+@pytest.mark.verifies("a crash at any moment", "repeated `kill -9` under load")
 async def test_kill_9_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
     common = ["--http", "127.0.0.1:0", "--name", "n1"]
     granted: dict[str, Any] = {}

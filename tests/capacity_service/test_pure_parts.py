@@ -176,6 +176,7 @@ def test_what_a_body_may_be(type: type[msgspec.Struct], text: str) -> None:
     check(type, text)
 
 
+@pytest.mark.verifies("P13")
 @pytest.mark.parametrize(
     ("type", "text"),
     [

@@ -51,6 +51,7 @@ def test_a_module_of_the_project_is_imported(tmp_path, place, files, name):
     assert (tmp_path / "ran").exists()
 
 
+@pytest.mark.verifies("P13")
 @pytest.mark.parametrize(
     ("files", "name"),
     [

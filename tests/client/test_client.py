@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -24,6 +23,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import ConfigurationError
+from tests.support.waiting import block_until
 
 
 class Punched(Event):
@@ -59,13 +59,6 @@ class ClientCard(PersistentActor[Punches, Punched]):
 async def client_greeting(run: Run, name: str) -> str:
     run.publish("waiting")
     return f"{await run.wait(str)} {name}"
-
-
-def until(condition):
-    end_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
 
 
 @pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
@@ -120,20 +113,20 @@ def test_a_run_continues_after_a_timeout_and_can_be_streamed(client):
 def test_a_stream_times_out_and_frees_its_subscription(client):
     with pytest.raises(TimeoutError):
         next(client.events(ClientCard, "quiet", timeout_s=0.5))
-    until(lambda: not client.run(lambda system: system._following._feeds))
+    block_until(lambda: not client.run(lambda system: system._following._feeds))
 
 
 def test_a_client_owns_nothing_keeps_no_read_model_and_ignores_other_clients(url, node, client):
     with Client(url) as other, Client(url, read_model=True) as reader:
         for each in (client, other, reader):
             each(each.get(ClientCard, "c").punch())
-        until(lambda: client.run(lambda system: (len(system.members), system.ready)) == (4, None))
+        block_until(lambda: client.run(lambda system: (len(system.members), system.ready)) == (4, None))
         assert len({shard.owner for shard in client.run(lambda system: system.shards())}) == 1
         other_address = other.run(lambda system: system.clustering.remoting.address)
         assert client.run(lambda system: system.clustering.remoting.connected(other_address)) is None
         with pytest.raises(ConfigurationError, match="read_model=True"):
             client.run(lambda system: system.view(ClientCard.shown))
-        until(
+        block_until(
             lambda: (
                 reader.run(lambda system: [e.value for e in system.view(ClientCard.shown).find().entries.values()])
                 == [3]
@@ -146,7 +139,7 @@ def test_an_idle_client_disconnects_and_its_references_stay_valid(url, node):
     with Client(url, idle_s=0.2) as client:
         card = client.get(ClientCard, "c")
         assert client(card.punch()) == 1
-        until(lambda: not clients_of(node))
+        block_until(lambda: not clients_of(node))
         assert client(card.punch()) == 2
         client(client.get(client_greeting, "r").start("Ann"))
         with pytest.raises(TimeoutError):  # A client that waits is not idle.
@@ -175,7 +168,7 @@ def test_closing_wakes_a_waiting_thread_and_leaves_no_thread_behind(client):
 def test_a_stream_that_closing_cuts_short_does_not_look_complete(client):
     with ThreadPoolExecutor(1) as threads:
         following = threads.submit(list, client.events(ClientCard, "quiet"))
-        until(lambda: client.run(lambda system: system._following._feeds))
+        block_until(lambda: client.run(lambda system: system._following._feeds))
         client.close()
         assert isinstance(following.exception(60), ConnectionError)
 

@@ -13,11 +13,11 @@ from contextlib import contextmanager
 import asyncpg
 import pytest
 
-from tests.client.test_client import until
 from tests.compatibility.history import unpack_release
 from tests.docs.pages import PROJECT, save_files
 from tests.processes.ports import free_port
-from tests.programs import directory_of
+from tests.support.programs import directory_of
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.name != "posix", reason="platform: needs fork")]
 
@@ -201,10 +201,10 @@ def test_an_idle_client_holds_one_connection(site, postgres):
     environment = {"ACTORKIT_JOURNAL": f"{site.url}&application_name=idle"}
     with site.running("-c", code, environment=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
-        until(lambda: asyncio.run(connections()) == 1)
+        block_until(lambda: asyncio.run(connections()) == 1)
         process.communicate(b"\n", timeout=60)
         assert process.returncode == 0
-    until(lambda: asyncio.run(connections()) == 0)
+    block_until(lambda: asyncio.run(connections()) == 0)
 
 
 def test_a_client_calls_and_follows_through_a_node_of_7f5fd7a(tmp_path):

@@ -17,7 +17,8 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
-from tests.persistence.kit import LoopClock, eventually
+from tests.persistence.kit import LoopClock
+from tests.support.waiting import spin_until
 
 SETTINGS = ClusterSettings()
 SURELY_S = SETTINGS.lease_s * (1 - SETTINGS.clock_rate_error)
@@ -71,9 +72,10 @@ async def cluster(store: Store) -> AsyncIterator[Cluster]:
     await cluster.stop()
 
 
+@pytest.mark.verifies("P5")
 async def test_a_confirmation_counts_from_before_it_was_asked_for(cluster: Cluster, store: Store) -> None:
     store.delays.append((0.0, SETTINGS.announce_s - 0.1))
-    await eventually(lambda: store.asked)
+    await spin_until(lambda: store.asked)
     [asked_s] = store.asked
     await asyncio.sleep(SETTINGS.announce_s - 0.05)
     store.is_away = True
@@ -83,6 +85,7 @@ async def test_a_confirmation_counts_from_before_it_was_asked_for(cluster: Clust
     assert not cluster.valid()
 
 
+@pytest.mark.verifies("an unreachable journal")
 async def test_an_announcement_that_hangs_is_sent_again_before_the_lease_has_run_out(
     cluster: Cluster, store: Store
 ) -> None:
@@ -98,7 +101,7 @@ async def test_one_that_was_taken_for_gone_is_no_member_until_it_has_joined_agai
     former = cluster.owner
     await store.depart(former)
     cluster.look()
-    await eventually(lambda: cluster.owner != former)
+    await spin_until(lambda: cluster.owner != former)
     assert not cluster.valid()
     await cluster.joined()
     assert cluster.valid()
@@ -112,4 +115,4 @@ async def test_a_store_that_is_away_is_said_to_be_once(cluster: Cluster, store: 
     assert [line["event"] for line in lines] == ["cluster.not_announced"]
     assert not cluster.valid()
     store.is_away = False
-    await eventually(cluster.valid)
+    await spin_until(cluster.valid)

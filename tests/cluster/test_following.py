@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from actorkit import ActorSystem
 from actorkit.testing.simulation import NodeSettings, World
-from tests.cluster.worlds import Tally, formed, until
+from tests.cluster.worlds import Tally, formed, run_until
 
 
 def test_a_node_tells_its_program_who_is_there_whenever_that_changes() -> None:
@@ -21,14 +21,16 @@ def test_a_node_tells_its_program_who_is_there_whenever_that_changes() -> None:
         first, second, third = world.nodes
         assert first.system is not None
         reading = world.loop.start_in(first.process, follow(first.system), name="reader")
-        await until(world, lambda: read[-1:] == [{"node-1": True, "node-2": True, "node-3": True}], "all", within_s=1.0)
+        await run_until(
+            world, lambda: read[-1:] == [{"node-1": True, "node-2": True, "node-3": True}], "all", within_s=1.0
+        )
         second.crash("by the test")
-        await until(world, lambda: read[-1]["node-2"] is False, "unreachable", within_s=5.0)
-        await until(world, lambda: "node-2" not in read[-1], "gone", within_s=5.0)
+        await run_until(world, lambda: read[-1]["node-2"] is False, "unreachable", within_s=5.0)
+        await run_until(world, lambda: "node-2" not in read[-1], "gone", within_s=5.0)
         third.leave()
-        await until(world, lambda: [*read[-1]] == ["node-1"], "left", within_s=10.0)
+        await run_until(world, lambda: [*read[-1]] == ["node-1"], "left", within_s=10.0)
         await first.system.stop()
-        await until(world, reading.done, "the end", within_s=5.0)
+        await run_until(world, reading.done, "the end", within_s=5.0)
         reading.result()
 
     world.run(story)

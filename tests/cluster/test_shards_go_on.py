@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from actorkit.cluster.member import MemberChange
 from actorkit.testing.simulation import NodeSettings, World
 from actorkit.testing.simulation.node import Node
-from tests.cluster.worlds import SHARDS, Tally, cut, formed, until
+from tests.cluster.worlds import SHARDS, Tally, cut, formed, run_until
 
 SEEDS = range(1, 6)
 
@@ -28,7 +28,7 @@ def serving(world: World, *names: str) -> bool:
 async def all_serve(world: World) -> None:
     """Until each node has its share."""
     await formed(world)
-    await until(world, lambda: serving(world, *(node.name for node in world.nodes)), "all nodes", within_s=10.0)
+    await run_until(world, lambda: serving(world, *(node.name for node in world.nodes)), "all nodes", within_s=10.0)
 
 
 def excluded(node: Node) -> int:
@@ -47,7 +47,7 @@ def test_after_a_crash_all_shards_serve_again_within_4_s(seed: int) -> None:
         await all_serve(world)
         await world.sleep_until(world.loop.now_s + seed * 0.17)
         world.node("node-2").crash("by the test")
-        await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=4.0)
+        await run_until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=4.0)
 
     world(seed).run(story)
 
@@ -57,7 +57,7 @@ def test_after_a_node_has_left_all_shards_serve_within_half_a_second(seed: int) 
     async def story(world: World) -> None:
         await all_serve(world)
         world.node("node-2").leave()
-        await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=0.5)
+        await run_until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=0.5)
 
     world(seed).run(story)
 
@@ -68,7 +68,7 @@ def test_one_that_reaches_only_the_store_gives_way_within_6_s_and_comes_back(see
         await all_serve(world)
         alone = world.node("node-2")
         mend = cut(world, ["node-2"], ["node-1", "node-3"])
-        await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=6.0)
+        await run_until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=6.0)
         await world.sleep_until(world.loop.now_s + 10.0)
         assert excluded(alone) == 1
         assert [excluded(world.node(name)) for name in ("node-1", "node-3")] == [0, 0]
@@ -100,9 +100,9 @@ def test_one_that_has_stood_still_forgets_and_joins_again_within_its_process(see
         await all_serve(world)
         still = world.node("node-2")
         world.loop.pause(still.process)
-        await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=5.0)
+        await run_until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=5.0)
         world.loop.resume(still.process)
-        await until(world, lambda: excluded(still) == 1, "excluded", within_s=1.0)
+        await run_until(world, lambda: excluded(still) == 1, "excluded", within_s=1.0)
         await all_serve(world)
         assert still.lives == 1
 
@@ -117,9 +117,9 @@ def test_a_node_that_loses_its_shards_logs_one_line() -> None:
         owned = len(still.system.region.leases.tenures)
         with capture_logs() as logged:
             world.loop.pause(still.process)
-            await until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=5.0)
+            await run_until(world, lambda: serving(world, "node-1", "node-3"), "all shards", within_s=5.0)
             world.loop.resume(still.process)
-            await until(world, lambda: excluded(still) == 1, "excluded", within_s=1.0)
+            await run_until(world, lambda: excluded(still) == 1, "excluded", within_s=1.0)
         assert owned > 1
         assert [line["shards"] for line in logged if line["event"] == "leases.lost"] == [owned]
 

@@ -43,7 +43,7 @@ class Tally(PersistentActor[Sum, Added], name="tally"):
         return self.state.count
 
 
-async def until(world: World, holds: Callable[[], bool], what: str, *, within_s: float) -> float:
+async def run_until(world: World, holds: Callable[[], bool], what: str, *, within_s: float) -> float:
     """Waits in true time; returns how long it took."""
     began_s = world.loop.now_s
     while not holds():
@@ -63,8 +63,8 @@ def sees(node: Node, others: Iterable[str]) -> bool:
 async def formed(world: World, *, within_s: float = 20.0) -> None:
     """Until all nodes see each other, and every shard has an owner that lives."""
     names = {node.name for node in world.nodes}
-    await until(world, lambda: all(sees(node, names) for node in world.nodes), "one cluster", within_s=within_s)
-    await until(world, lambda: owned_by(world) <= incarnations(world), "owners", within_s=within_s)
+    await run_until(world, lambda: all(sees(node, names) for node in world.nodes), "one cluster", within_s=within_s)
+    await run_until(world, lambda: owned_by(world) <= incarnations(world), "owners", within_s=within_s)
 
 
 def incarnations(world: World) -> set[str]:

@@ -13,18 +13,11 @@ import pytest
 
 import actorkit
 from tests.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_order, con_queue, con_refused
+from tests.support.waiting import until
 
 PROJECT = Path(__file__).parents[2]
 PATIENCE_S = 60
 LAPTOP, PHONE = {"width": 1366, "height": 860}, {"width": 390, "height": 800}
-
-
-async def until(condition):
-    """Returns the first true result of an async function."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not (result := await condition()):
-            await asyncio.sleep(0.05)
-    return result
 
 
 async def reaches(run, phase):

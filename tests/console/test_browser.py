@@ -16,7 +16,8 @@ from actorkit._util.terminal import printable
 from actorkit.console.rendering import url
 from actorkit.operations.access import operator_token
 from tests.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_order, con_queue
-from tests.console.kit import LAPTOP, PHONE, chromium, fill, open_page, process, reaches, screenshots, until
+from tests.console.kit import LAPTOP, PHONE, chromium, fill, open_page, process, reaches, screenshots
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

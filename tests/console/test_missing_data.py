@@ -25,10 +25,11 @@ from actorkit.queries.lineage import read_lineage
 from actorkit.queries.values import decoded
 from actorkit.testing.systems import ALONE
 from tests.console.bank import ConAccount
-from tests.console.kit import reaches, until
+from tests.console.kit import reaches
 from tests.console.test_pages import Visitor, links
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock
+from tests.support.waiting import until
 
 EMPTY = [{}, [], "", 0, False, None]
 KEEP = timedelta(days=1)

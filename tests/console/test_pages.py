@@ -29,7 +29,8 @@ from actorkit.operations.sessions import SESSION_S, Signer
 from actorkit.projection import Projections
 from actorkit.queries.run_timeline import read_run
 from tests.console.bank import HOSTILE, SCHEDULES, ConAccount, ConTotals, con_buggy, con_order
-from tests.console.kit import fill, reaches, until
+from tests.console.kit import fill, reaches
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ACTIONS = [route.path for route in ROUTES if route.access == "act"]

@@ -162,6 +162,7 @@ async def test_a_sealed_value_lives_in_a_model_and_is_shown_as_sealed(tmp_path):
         Person(name="n", mail="not sealed")
 
 
+@pytest.mark.verifies("P21")
 @pytest.mark.parametrize("which", ["keys", "list"])
 async def test_an_erasure_survives_restoring_either_database(site, which):
     other = "list" if which == "keys" else "keys"
@@ -179,6 +180,7 @@ async def test_an_erasure_survives_restoring_either_database(site, which):
         assert await vault.open(sealed) is None
 
 
+@pytest.mark.verifies("P21")
 async def test_a_missing_or_wrong_key_is_an_error_and_not_an_erasure(site, tmp_path):
     (tmp_path / "other").mkdir()
     async with site.vault() as vault, Files(tmp_path / "other").vault() as other:

@@ -136,6 +136,7 @@ async def test_while_another_process_holds_the_file_it_says_that_nothing_was_sto
     await journal.close()
 
 
+@pytest.mark.verifies("a full disk")
 async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal, file: Path) -> None:
     assert await journal.append([some_append(0)]) == [Appended(1)]
     patched = patched_process(

@@ -15,7 +15,7 @@ from actorkit.journal.copying import copy_journal
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.journal import some_append, take_shards
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 SHARDS = 4
 RECORDS = 1_000

@@ -42,7 +42,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.journal import take_shards
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 SHARDS = 3
 STREAMS = 4

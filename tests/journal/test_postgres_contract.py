@@ -7,7 +7,7 @@ import pytest
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.testing.contract.journal import JournalSpec, MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 
 class TestPostgresJournal(JournalSpec, RemovalSpec):

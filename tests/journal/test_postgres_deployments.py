@@ -20,9 +20,9 @@ from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres import asking, opened, until_waiting
-from tests.pgbouncer import running_pgbouncer
-from tests.postgres import PostgresServer
-from tests.test_node_of_a_cluster import Purse
+from tests.node.test_node_of_a_cluster import Purse
+from tests.support.pgbouncer import running_pgbouncer
+from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow
 

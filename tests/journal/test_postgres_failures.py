@@ -27,12 +27,13 @@ from actorkit.testing.contract.journal import some_append, take_shards
 from tests.compatibility.history import unpack_release
 from tests.journal.test_postgres import asking, until_waiting
 from tests.journal.test_postgres_deployments import journal_at
+from tests.node.test_node_of_a_cluster import Purse
 from tests.persistence.actors import Put
-from tests.pgbouncer import running_pgbouncer
-from tests.postgres import PostgresServer, running_server
-from tests.replication.kit import USER, cli, until
+from tests.replication.kit import USER, cli
 from tests.replication.pair import running_pair, sql
-from tests.test_node_of_a_cluster import Purse
+from tests.support.pgbouncer import running_pgbouncer
+from tests.support.postgres import PostgresServer, running_server
+from tests.support.waiting import until
 
 END_CLIENTS = """SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"""

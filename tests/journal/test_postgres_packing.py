@@ -14,8 +14,8 @@ from actorkit.journal.postgres import packing
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
 from actorkit.testing.contract.journal import take_shards
 from tests.journal.test_postgres_deployments import journal_at
-from tests.pgbouncer import running_pgbouncer
 from tests.replication.pair import sql
+from tests.support.pgbouncer import running_pgbouncer
 
 pytestmark = pytest.mark.slow
 

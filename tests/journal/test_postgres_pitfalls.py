@@ -17,8 +17,8 @@ from actorkit.projection import Projections
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres_deployments import journal_at
 from tests.journal.test_postgres_failures import Totals
-from tests.pgbouncer import running_pgbouncer
-from tests.test_node_of_a_cluster import Purse
+from tests.node.test_node_of_a_cluster import Purse
+from tests.support.pgbouncer import running_pgbouncer
 
 
 @pytest.fixture

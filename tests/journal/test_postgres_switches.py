@@ -16,7 +16,7 @@ from actorkit.journal.postgres.session import Session
 from actorkit.testing.contract.journal import take_shards
 from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow
 

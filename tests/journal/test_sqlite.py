@@ -209,6 +209,7 @@ def answer(process: subprocess.Popen[str], ask: bool = True) -> list[str]:
     return line.split()
 
 
+@pytest.mark.verifies("P1", "two processes believe that they own a shard")
 async def test_a_stale_process_cannot_commit(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     old = spawn("one", "asked")
     assert answer(old, ask=False) == ["1"]
@@ -224,6 +225,7 @@ async def test_a_stale_process_cannot_commit(file: Path, spawn: Callable[..., su
     await journal.close()
 
 
+@pytest.mark.verifies("P2", "a crash at any moment")
 async def test_what_a_killed_process_was_told_is_there(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     told = 0
     for life in range(3):
@@ -254,6 +256,7 @@ async def test_a_process_that_does_not_close_its_journal_ends(file: Path) -> Non
         assert await process.wait() == 0
 
 
+@pytest.mark.verifies("P11", "another process holds SQLite's write lock")
 async def test_a_file_that_another_process_has_locked_is_unavailable(journal: SqliteJournal, file: Path) -> None:
     await journal.append([some_append(0)])
     await journal.close()
@@ -298,6 +301,7 @@ async def test_a_reader_of_another_process_does_not_keep_it_from_opening(journal
     await (await opened(file, busy_timeout_s=0.05)).close()
 
 
+@pytest.mark.verifies("another process holds SQLite's write lock")
 async def test_two_processes_take_turns(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     """Neither starves: while one writes without end, the other gets through a hundred commits."""
     busy = spawn("one", "endless")
@@ -325,6 +329,7 @@ def limit_pages(journal: SqliteJournal, extra: int) -> asyncio.Future[Any]:
     return asyncio.ensure_future(journal._writer.run(limit))
 
 
+@pytest.mark.verifies("a full disk")
 async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal) -> None:
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await limit_pages(journal, 5)
@@ -394,6 +399,7 @@ async def test_a_busy_file_before_anything_is_written_is_unavailable(
     assert await sequences(journal) == [1]
 
 
+@pytest.mark.verifies("P12", "an I/O error in a write or sync")
 @pytest.mark.parametrize("start", ["INSERT OR ROLLBACK INTO record", "COMMIT"])
 async def test_an_io_error_is_uncertain_and_nothing_counts_as_absent_until_a_commit(
     breaking: tuple[SqliteJournal, Breaking], start: str
@@ -429,6 +435,7 @@ async def test_storing_nothing_settles_what_has_failed(
     assert not journal._writer.connection.unsettled
 
 
+@pytest.mark.verifies("a write times out but was committed", "an fsync error, then a restart")
 async def test_a_commit_that_fails_after_it_was_written_may_be_there(
     breaking: tuple[SqliteJournal, Breaking],
 ) -> None:
@@ -441,6 +448,7 @@ async def test_a_commit_that_fails_after_it_was_written_may_be_there(
     assert await journal.append([some_append(2)]) == [Appended(3)]
 
 
+@pytest.mark.verifies("P12", "an fsync error, then a restart")
 @pytest.mark.parametrize("error", ["SQLITE_IOERR_FSYNC", "SQLITE_IOERR_DIR_FSYNC", "SQLITE_CORRUPT"])
 async def test_a_failed_sync_fails_everything_from_then_on(
     breaking: tuple[SqliteJournal, Breaking], error: str
@@ -462,6 +470,7 @@ async def test_a_failed_sync_fails_everything_from_then_on(
             await call
 
 
+@pytest.mark.verifies("P12")
 async def test_a_failed_sync_of_a_checkpoint_is_fatal_too(breaking: tuple[SqliteJournal, Breaking]) -> None:
     journal, db = breaking
     db.breaks = on("PRAGMA wal_checkpoint", "SQLITE_IOERR_FSYNC")
@@ -564,6 +573,7 @@ async def test_what_cannot_be_represented_is_not_found(journal: SqliteJournal) -
     assert await journal.load_snapshots(strange) == []
 
 
+@pytest.mark.verifies("a full disk")
 async def test_a_checkpoint_on_a_full_disk_is_tried_again(breaking: tuple[SqliteJournal, Breaking]) -> None:
     journal, db = breaking
     db.breaks = on("PRAGMA wal_checkpoint", "SQLITE_FULL")
@@ -571,6 +581,7 @@ async def test_a_checkpoint_on_a_full_disk_is_tried_again(breaking: tuple[Sqlite
         assert await journal.append([some_append(n, b"x" * 900_000)]) == [Appended(n + 1)]
 
 
+@pytest.mark.verifies("P9")
 async def test_the_log_file_stays_bounded(file: Path) -> None:
     journal = await opened(file, checkpoint_pages=100, wal_max_bytes=2 << 20)
     await take_shards(journal, [0], owner="me")

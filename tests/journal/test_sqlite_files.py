@@ -32,6 +32,7 @@ def replace(file: Path) -> None:
     copy.rename(file)
 
 
+@pytest.mark.verifies("the journal's file is deleted or replaced")
 @pytest.mark.parametrize("harm", [delete, delete_log, replace])
 async def test_a_journal_that_is_taken_away_ends_the_process_before_more_is_answered(
     tmp_path: Path, harm: Callable[[Path], None]
@@ -47,6 +48,7 @@ async def test_a_journal_that_is_taken_away_ends_the_process_before_more_is_answ
         assert "deleted or replaced" in str(await asyncio.wait_for(failed, 10))
 
 
+@pytest.mark.verifies("the journal's file is deleted or replaced")
 async def test_an_idle_system_notices_too(tmp_path: Path) -> None:
     failed: asyncio.Future[JournalFailed] = asyncio.get_running_loop().create_future()
     async with ActorSystem(f"sqlite:///{tmp_path}/a.db", on_fatal=failed.set_result, settings=QUICK) as system:

@@ -171,6 +171,7 @@ async def test_a_batch_is_bounded_by_appends_and_by_bytes(journal: HeldJournal) 
     assert writer.bytes == sum(sizes_bytes)
 
 
+@pytest.mark.verifies("P9")
 async def test_a_full_queue_is_overloaded(journal: HeldJournal) -> None:
     writer = GroupCommit(journal, settings=WriterSettings(queue_max_appends=2, queue_max_bytes=20))
     got: list[Outcome] = []
@@ -261,6 +262,7 @@ async def test_a_late_answer_is_ignored_and_the_next_batch_goes_on(journal: Held
     assert (writer.batches, writer.appends) == (0, 0)
 
 
+@pytest.mark.verifies("P9")
 async def test_batches_without_an_answer_are_bounded(journal: HeldJournal) -> None:
     writer = GroupCommit(journal, settings=WriterSettings(append_timeout_s=0.0, overdue_max_batches=2))
     got: list[Outcome] = []

@@ -21,6 +21,7 @@ def events(logged, name):
     return [line for line in logged if line["event"] == name]
 
 
+@pytest.mark.verifies("P20")
 async def test_held_runs_lose_their_permits_visibly_and_the_others_go_on(actor_system):
     declare(Rule(at_once=3), hold_at_most=TEN_MINUTES)
     usage.broken.update({"r0", "r1", "r2"})

@@ -127,6 +127,7 @@ async def test_nested_and_repeated_limits_add_no_delay(actor_system):
     assert (await read_limit(system.store, outer.name)).holding == 0
 
 
+@pytest.mark.verifies("P20")
 @pytest.mark.slow
 def test_a_run_under_limits_replays_alike_and_survives_a_crash_at_every_point():
     async def all_permits_are_back(system):

@@ -29,7 +29,7 @@ from actorkit import (
 from actorkit.limits import gate, read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, usage  # noqa: F401
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 from tests.workflow.kit import restarted
 
 
@@ -205,6 +205,7 @@ def check_model(total, each_key, expiry, operations):
         systems.run(compare(systems, total, each_key, expiry, operations))
 
 
+@pytest.mark.verifies("P20")
 @pytest.mark.parametrize("examples", [6, pytest.param(500, marks=pytest.mark.long)])
 def test_grants_are_those_of_the_model(examples):
     # The odd gaps keep grants from falling on the times of operations.
@@ -324,6 +325,7 @@ async def under_faults(clusters, seed):
             await asyncio.sleep(1)
 
 
+@pytest.mark.verifies("P20")
 @pytest.mark.parametrize(
     "seed", [*slow_after(0, range(8)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
 )

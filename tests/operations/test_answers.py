@@ -12,8 +12,8 @@ from prometheus_client import REGISTRY, Gauge, generate_latest
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.cli.main import main
 from actorkit.operations import guard, history
-from tests.console.kit import until
 from tests.operations.notes import Note, ask, node
+from tests.support.waiting import until
 
 MIB = 1 << 20
 

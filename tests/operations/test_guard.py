@@ -59,6 +59,7 @@ async def admitted(address, routes, **request):
     return paths - {"/console/sign-out"}
 
 
+@pytest.mark.verifies("P13")
 async def test_no_route_but_health_and_sign_in_answers_a_stranger(tmp_path, routes):
     async with node(tmp_path, name="n1") as it:
         await it.system.get(Note, "a").write(PRIVATE)

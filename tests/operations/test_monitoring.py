@@ -15,8 +15,8 @@ from actorkit.cli.main import main
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
 from actorkit.projection.verifying import verify_table
-from tests.test_context import until
-from tests.test_otel import OtelTill, OtelTotals, otel_settle
+from tests.otel.test_otel import OtelTill, OtelTotals, otel_settle
+from tests.support.waiting import until
 
 MONITORING = Path(__file__).parents[2] / "deploy" / "monitoring"
 SELECTOR = re.compile(r"(actorkit_\w+)(?:\{(.*?)\})?")

@@ -18,8 +18,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.operations import members_of, port
 from actorkit.queries.cluster import ClusterActivity, drain_node
 from tests.compatibility.history import PROJECT, unpack_release
-from tests.console.kit import until
 from tests.operations.notes import ask, node
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
-from tests.console.kit import until
 from tests.operations.notes import PRIVATE, Note, ask, node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -99,6 +99,7 @@ def test_the_manual_has_both_configurations():
     assert [block.split()[1] for block in MANUAL] == ["/console", "/"]
 
 
+@pytest.mark.verifies("P13")
 @pytest.mark.parametrize("outer", ["", "proxy_http_version 1.1;"])
 @pytest.mark.parametrize("block", MANUAL, ids=["console", "all"])
 async def test_the_manuals_proxy_shows_data_only_with_the_token(tmp_path, block, outer):

@@ -79,6 +79,7 @@ async def test_it_shows_members_shards_entities_and_their_history(tmp_path: Path
         assert (status, problem["detail"]) == (503, "it is leaving")
 
 
+@pytest.mark.verifies("P13")
 async def test_the_port_is_for_its_own_machine_and_for_those_with_the_token(tmp_path: Path) -> None:
     system = ActorSystem(f"sqlite:///{tmp_path}/trees.db", operations="127.0.0.1:0")
     async with port_of(system) as port:

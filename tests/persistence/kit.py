@@ -22,13 +22,13 @@ from actorkit.persistence.calls import NO_TRACE, Call
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from tests.actor.conftest import VirtualLoop
+from tests.support.waiting import spin_until
 
 __all__ = [
     "BoundedLoop",
     "LoopClock",
     "Nodes",
     "ScriptedJournal",
-    "eventually",
     "late",
     "lost_for_lack_of_space",
     "lost_in_doubt",
@@ -36,6 +36,7 @@ __all__ = [
     "outcome",
     "sent",
     "settings",
+    "spin_until",
     "start",
     "stored_in_doubt",
     "stored_without_answer",
@@ -72,16 +73,6 @@ async def turns(count: int = 50) -> None:
     """Lets everything that is ready run; on virtual time, without the clock advancing."""
     for _ in range(count):
         await asyncio.sleep(0)
-
-
-async def eventually(condition: Callable[[], object], *, within_turns: int = 20_000) -> None:
-    """Returns once the condition holds. Bounded; needs no time where nothing but the loop is waited for."""
-    for turn in range(within_turns):
-        if condition():
-            return
-        # Every now and then real threads, or virtual timers, get their chance.
-        await asyncio.sleep(0 if turn % 50 else 0.01)
-    raise AssertionError("the condition never came to hold")
 
 
 def start(call: Any) -> asyncio.Future[Any]:

@@ -22,16 +22,8 @@ from actorkit import (
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.records import decode_metadata
 from tests.persistence.actors import Account, Broke, Undecided
-from tests.persistence.kit import (
-    Nodes,
-    ScriptedJournal,
-    eventually,
-    lost_for_lack_of_space,
-    outcome,
-    sent,
-    start,
-    turns,
-)
+from tests.persistence.kit import Nodes, ScriptedJournal, lost_for_lack_of_space, outcome, sent, start, turns
+from tests.support.waiting import spin_until
 
 
 def key(account: Any, name: str, how: str = "put") -> Any:
@@ -41,6 +33,7 @@ def key(account: Any, name: str, how: str = "put") -> Any:
 # ----------------------------------------------------------------------------------------------------------------- keys
 
 
+@pytest.mark.verifies("P3")
 async def test_the_same_key_and_arguments_act_once_and_answer_the_same(nodes: Nodes) -> None:
     system = await nodes.start()
     account = system.get(Account, "a")
@@ -69,6 +62,7 @@ async def test_a_key_with_another_call_is_refused(nodes: Nodes, how: str) -> Non
     assert await key(account, "k")(5) == 5
 
 
+@pytest.mark.verifies("P3")
 async def test_a_refusal_is_remembered_like_a_reply(nodes: Nodes) -> None:
     system = await nodes.start()
     account = system.get(Account, "a")
@@ -99,7 +93,7 @@ async def test_a_repetition_right_behind_a_refusal_after_emit_is_answered_the_sa
     await account.balance()
     journal.hold()
     calls = [start(outcome(key(account, "k", "put_then_reject")(5))) for _ in range(3)]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     journal.let_go()
     assert [result.details for result in await asyncio.gather(*calls)] == [{"left": 5}] * 3
@@ -140,7 +134,7 @@ async def test_a_repetition_while_the_first_is_on_its_way_waits_and_answers_the_
     await account.balance()
     journal.hold()
     calls = [start(key(account, "k")(5)) for _ in range(4)]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     assert not any(call.done() for call in calls)
     journal.let_go()
@@ -158,6 +152,7 @@ async def test_a_repetition_of_a_command_whose_append_was_lost_acts_once(nodes: 
     assert await account.balance() == 5
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("how", ["restart", "passivation"])
 async def test_keys_survive_a_restart_and_passivation(nodes: Nodes, how: str) -> None:
     journal = nodes.journal()
@@ -199,7 +194,7 @@ async def test_a_key_that_memory_has_dropped_while_its_append_is_on_its_way_is_s
     assert await key(account, "first")(1) == 1
     journal.hold()
     calls = [start(key(account, f"k{number}")(1)) for number in range(6)]
-    await eventually(lambda: journal.held > 1)
+    await spin_until(lambda: journal.held > 1)
     await turns()
     again = start(key(account, "k0")(1))
     await turns()
@@ -209,6 +204,7 @@ async def test_a_key_that_memory_has_dropped_while_its_append_is_on_its_way_is_s
     assert await account.balance() == 7
 
 
+@pytest.mark.verifies("P9")
 async def test_too_many_keys_are_overload_and_never_forgotten_keys(nodes: Nodes) -> None:
     system = await nodes.start(keys_max=3)
     account = system.get(Account, "a")
@@ -223,6 +219,7 @@ async def test_too_many_keys_are_overload_and_never_forgotten_keys(nodes: Nodes)
     assert await key(account, "k3")(1) == 5, "the old ones have grown old"
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("restart", [False, True])
 async def test_a_key_is_remembered_for_its_window_and_may_be_forgotten_afterwards(nodes: Nodes, restart: bool) -> None:
     journal = nodes.journal()
@@ -255,6 +252,7 @@ async def test_keys_and_deadlines_have_a_size_and_queries_have_no_key(nodes: Nod
 # ---------------------------------------------------------------------------------------------------------- command ids
 
 
+@pytest.mark.verifies("P3")
 async def test_a_command_that_was_sent_again_acts_once(nodes: Nodes) -> None:
     system = await nodes.start()
     account = system.get(Account, "a")
@@ -271,7 +269,7 @@ async def test_a_command_that_was_sent_again_while_the_first_is_on_its_way_acts_
     await account.balance()
     journal.hold()
     calls = [sent(system, account.put(5), command_id="c1", attempt=attempt) for attempt in (1, 2, 3)]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     journal.let_go()
     assert await asyncio.gather(*calls) == [5] * 3
@@ -287,7 +285,7 @@ async def test_a_command_that_was_sent_again_after_a_restart_and_a_snapshot_acts
     assert await sent(system, account.put(5), command_id="c1") == 5
     for _ in range(behind):
         await account.put(1)
-    await eventually(lambda: system.snapshots.saved)
+    await spin_until(lambda: system.snapshots.saved)
     await system.stop()
     system = await nodes.start(ScriptedJournal(journal.inner), recovery_page_events=4)
     account = system.get(Account, "a")
@@ -352,6 +350,7 @@ class Mover(PersistentActor[Moves, Moved], name="mover"):
         return self.state.amounts
 
 
+@pytest.mark.verifies("P3")
 async def test_a_handler_that_runs_again_has_others_act_once(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, deadline_default_s=20)

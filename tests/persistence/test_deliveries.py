@@ -33,6 +33,7 @@ async def owed(system: ActorSystem) -> list[Due]:
     return (await system.store.read_due(range(system.store.shards), until_us=1 << 62, limit=100, skip=())).items
 
 
+@pytest.mark.verifies("P14")
 async def test_what_is_owed_after_a_restart_does_not_wait_until_somebody_calls(actor_system: ActorSystems) -> None:
     first = await actor_system(Porter)
     await first.get(Porter, "a").plan("eat", 1, "", 60_000)

@@ -25,7 +25,8 @@ from actorkit import (
 )
 from actorkit.errors import JournalCorrupt, JournalUnavailable
 from tests.persistence.actors import Account, Broke
-from tests.persistence.kit import Nodes, eventually, lost_for_lack_of_space, lost_in_doubt, outcome, start, turns
+from tests.persistence.kit import Nodes, lost_for_lack_of_space, lost_in_doubt, outcome, start, turns
+from tests.support.waiting import spin_until
 
 
 class Went(Event, name="tests.went"):
@@ -45,6 +46,7 @@ class Walked(State):
 # ------------------------------------------------------------------------------------------------------------- raising
 
 
+@pytest.mark.verifies("a handler raises an exception")
 async def test_what_a_raising_handler_had_emitted_is_discarded(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -58,6 +60,7 @@ async def test_what_a_raising_handler_had_emitted_is_discarded(nodes: Nodes) -> 
     assert len(await journal.inner.read_stream("account/a", after=0, limit=10)) == 2
 
 
+@pytest.mark.verifies("a handler raises an exception")
 async def test_a_raising_handler_undoes_nothing_of_earlier_commands_on_their_way(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -66,7 +69,7 @@ async def test_a_raising_handler_undoes_nothing_of_earlier_commands_on_their_way
     journal.hold()
     calls = [account.put(1), account.put(2), account.boom(100), account.put(4), account.balance()]
     tasks = [start(outcome(call)) for call in calls]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     assert not any(task.done() for task in tasks)
     journal.let_go()
@@ -94,7 +97,7 @@ async def test_a_stored_command_is_acknowledged_though_the_entity_cannot_be_rebu
     await account.balance()
     journal.hold()
     put, boom = start(outcome(account.put(1))), start(outcome(account.boom()))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     journal.reads_fail = JournalCorrupt("a gap")
     journal.let_go()
@@ -134,6 +137,7 @@ async def test_a_handler_that_fails_or_refuses_after_emitting_costs_the_others_n
     assert asyncio.get_running_loop().time() == begun_s
 
 
+@pytest.mark.verifies("P4")
 async def test_several_events_of_one_command_are_stored_together_or_not_at_all(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -242,6 +246,7 @@ async def test_an_actor_that_cannot_be_made_fails_its_calls_and_the_next_ones_tr
 # --------------------------------------------------------------------------------------------------- stopping, leaving
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize("where", ["append on its way", "looking up a key", "recovering", "settling"])
 async def test_a_node_that_stops_ends_every_call(nodes: Nodes, where: str) -> None:
     journal = nodes.journal()
@@ -268,6 +273,7 @@ async def test_a_node_that_stops_ends_every_call(nodes: Nodes, where: str) -> No
     assert executed <= {"append on its way": 6, "settling": 2}.get(where, 0), results
 
 
+@pytest.mark.verifies("callers disconnect")
 async def test_a_client_that_hangs_up_cancels_no_write(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -281,13 +287,14 @@ async def test_a_client_that_hangs_up_cancels_no_write(nodes: Nodes) -> None:
     journal.hold()
     journal.reads_gate.set()
     calls.append(start(account.put(2)))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     calls[1].cancel()
     await asyncio.gather(*calls, return_exceptions=True)
     journal.let_go()
     assert await account.balance() == 3
 
 
+@pytest.mark.verifies("callers disconnect")
 async def test_a_client_that_hangs_up_just_when_it_has_been_refused_leaves_nothing_unhandled(nodes: Nodes) -> None:
     account = (await nodes.start()).get(Account, "a")
     await account.balance()
@@ -301,6 +308,7 @@ async def test_a_client_that_hangs_up_just_when_it_has_been_refused_leaves_nothi
     gc.collect()
 
 
+@pytest.mark.verifies("callers disconnect")
 async def test_a_client_that_hangs_up_while_its_append_is_lost_gets_it_done_all_the_same(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -309,7 +317,7 @@ async def test_a_client_that_hangs_up_while_its_append_is_lost_gets_it_done_all_
     journal.hold()
     journal.script.append(lost_for_lack_of_space)
     call = start(account.put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     call.cancel()
     journal.let_go()
     assert await account.balance() == 1, "it was run again although nobody waits for it"
@@ -318,6 +326,7 @@ async def test_a_client_that_hangs_up_while_its_append_is_lost_gets_it_done_all_
 # ------------------------------------------------------------------------------------------------------------ deadlines
 
 
+@pytest.mark.verifies("P10")
 async def test_a_call_whose_deadline_passes_before_its_turn_is_not_executed(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -360,6 +369,7 @@ async def test_a_call_that_was_said_not_to_be_executed_is_not_when_what_it_waite
     assert Account.runs == ["put 1"]
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize("deadline_s", [0.01, 0.05, 0.3, 1.0, 3.33])
 async def test_a_deadline_that_passes_while_the_append_is_on_its_way_is_an_unknown_outcome(
     nodes: Nodes, deadline_s: float
@@ -441,6 +451,7 @@ async def test_a_call_whose_append_is_lost_again_and_again_ends_in_time_and_not_
 # ------------------------------------------------------------------------------------------------------------- overload
 
 
+@pytest.mark.verifies("P9")
 @pytest.mark.parametrize("waits_for", ["a commit", "being opened", "a key"])
 async def test_too_many_calls_of_one_entity_are_overload_at_once_and_speed_returns_by_itself(
     nodes: Nodes, waits_for: str
@@ -486,6 +497,7 @@ async def test_a_full_buffer_of_a_shard_answers_overloaded(nodes: Nodes) -> None
     assert await system.get(Account, "a0").put(1) == 1
 
 
+@pytest.mark.verifies("P9")
 async def test_a_full_queue_of_the_writer_answers_overloaded_and_keeps_nothing(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, queue_max_appends=3)
@@ -493,7 +505,7 @@ async def test_a_full_queue_of_the_writer_answers_overloaded_and_keeps_nothing(n
     await account.balance()
     journal.hold()
     first = start(outcome(account.put(1)))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     calls = [start(outcome(account.put(1))) for _ in range(6)]
     await turns()
     journal.let_go()

@@ -19,9 +19,11 @@ from tests.persistence.interleaving import (
     refused_after,
     two,
 )
-from tests.persistence.kit import Nodes, eventually, lost_in_doubt, outcome, sent, start, turns
+from tests.persistence.kit import Nodes, lost_in_doubt, outcome, sent, start, turns
+from tests.support.waiting import spin_until
 
 
+@pytest.mark.verifies("P5", "a pause longer than the lease")
 async def test_a_query_behind_an_append_does_not_miss_what_another_owner_wrote_meanwhile(nodes: Nodes) -> None:
     """First: append stored, unanswered; pause. Second: takes over, writes, leaves. First: has the shard again."""
     first, second, journal = await two(nodes, append_timeout_s=10)
@@ -63,6 +65,7 @@ async def test_a_command_whose_append_was_fenced_has_sent_nothing_and_its_outcom
     assert await second.get(Relay, "x").put(0) == 1
 
 
+@pytest.mark.verifies("P10")
 async def test_a_command_sent_again_is_not_told_that_it_was_surely_not_executed(nodes: Nodes) -> None:
     """Its first sending is stored; the second arrives while the store cannot be read."""
     journal = nodes.journal()
@@ -77,6 +80,7 @@ async def test_a_command_sent_again_is_not_told_that_it_was_surely_not_executed(
     assert await system.get(Account, "a").balance() == 5
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("under_way", [0, 150, 350])
 async def test_a_command_sent_again_is_found_however_many_events_came_after_it(nodes: Nodes, under_way: int) -> None:
     """More than a page of them; of some it is not known yet whether they are stored."""
@@ -96,6 +100,7 @@ async def test_a_command_sent_again_is_found_however_many_events_came_after_it(n
     assert await account.balance() == 7
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("what", ["refusal", "no-op"])
 async def test_a_keyed_outcome_whose_record_is_lost_is_stored_as_it_was_decided_and_in_its_place(
     nodes: Nodes, what: str
@@ -132,6 +137,7 @@ async def test_a_keyed_outcome_whose_record_is_lost_is_stored_as_it_was_decided_
     assert record.key == "k"
 
 
+@pytest.mark.verifies("P3")
 async def test_a_handler_that_runs_again_has_the_arguments_that_were_sent(nodes: Nodes) -> None:
     """The first run used up its list; its append was lost."""
     journal = nodes.journal()
@@ -145,6 +151,7 @@ async def test_a_handler_that_runs_again_has_the_arguments_that_were_sent(nodes:
     assert (await system.state_at(Batch, "b", version=3)).state.balance == 31
 
 
+@pytest.mark.verifies("P3")
 async def test_a_key_stands_for_the_arguments_that_were_sent(nodes: Nodes) -> None:
     """Not for what the handler has made of them."""
     system = await nodes.start()
@@ -154,6 +161,7 @@ async def test_a_key_stands_for_the_arguments_that_were_sent(nodes: Nodes) -> No
     assert (await system.state_at(Batch, "b", version=1)).state.balance == 5
 
 
+@pytest.mark.verifies("P5")
 async def test_refusals_that_wait_for_confirmation_are_decided_again_in_order(nodes: Nodes) -> None:
     """The first refuses from old memory, unconfirmed; then it hears that others have had the shard."""
     first, second, journal = await two(nodes)
@@ -167,7 +175,7 @@ async def test_refusals_that_wait_for_confirmation_are_decided_again_in_order(no
     assert Account.runs[-2:] == ["take 5", "take 3"]
     journal.leases_fail = None
     shard = first.region.shard_of("account/a")
-    await eventually(lambda: not shard.ready)
+    await spin_until(lambda: not shard.ready)
     takes.append(start(outcome(account.take(2))))
     await asyncio.sleep(1)
     assert not any(take.done() for take in takes)

@@ -25,7 +25,8 @@ from actorkit import (
 )
 from actorkit.persistence.calls import Call
 from tests.persistence.actors import Account, AccountState, Noted, Put, Taken
-from tests.persistence.kit import Nodes, eventually, outcome, sent, start, turns
+from tests.persistence.kit import Nodes, outcome, sent, start, turns
+from tests.support.waiting import spin_until
 
 
 class Full(Rejected, code="interleavings.full"):
@@ -117,6 +118,7 @@ class Leaky(PersistentActor[Items, Added], name="interleavings.leaky"):
         return self.state.items
 
 
+@pytest.mark.verifies("P2")
 async def test_what_a_handler_left_behind_decides_nothing_for_another_command(nodes: Nodes) -> None:
     """The other command is on its way to the journal meanwhile."""
     journal = nodes.journal()
@@ -126,7 +128,7 @@ async def test_what_a_handler_left_behind_decides_nothing_for_another_command(no
     await leaky.leak()
     journal.hold()
     other = start(leaky.add())
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     Leaky.begin.set()
     for left in Leaky.left:
         with pytest.raises(RuntimeError, match="task or thread"):
@@ -137,6 +139,7 @@ async def test_what_a_handler_left_behind_decides_nothing_for_another_command(no
     assert len(await journal.inner.read_stream("interleavings.leaky/l", after=0, limit=9)) == 2
 
 
+@pytest.mark.verifies("P2")
 async def test_a_thread_that_a_handler_left_behind_emits_nothing_into_another_command(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -160,6 +163,7 @@ async def test_an_entity_keeps_nothing_of_its_last_call(nodes: Nodes) -> None:
     assert [call for call in calls if call.pid.id == "tidy"] == []
 
 
+@pytest.mark.verifies("P5")
 async def test_details_of_a_refusal_share_nothing_with_the_state(nodes: Nodes) -> None:
     """Neither what the entity does while they wait for an append, nor what their caller does, reaches the other."""
     journal = nodes.journal()
@@ -180,6 +184,7 @@ async def test_details_of_a_refusal_share_nothing_with_the_state(nodes: Nodes) -
     assert await shelf.items() == ["a", "b", "c"]
 
 
+@pytest.mark.verifies("P9")
 async def test_a_full_queue_of_the_writer_refuses_a_command_before_its_handler_runs(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, queue_max_appends=1)
@@ -188,7 +193,7 @@ async def test_a_full_queue_of_the_writer_refuses_a_command_before_its_handler_r
         await account.balance()
     journal.hold()
     on_its_way = start(accounts[0].put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     queued = start(accounts[1].put(2))
     await turns()
     assert not system.writer.has_room
@@ -203,6 +208,7 @@ async def test_a_full_queue_of_the_writer_refuses_a_command_before_its_handler_r
     assert await accounts[2].put(3) == 3
 
 
+@pytest.mark.verifies("P10")
 @pytest.mark.parametrize("how", ["its key", "its command id"])
 async def test_a_repetition_whose_stored_reply_fits_no_longer_has_an_unknown_outcome(nodes: Nodes, how: str) -> None:
     """Between the two, a new version of the program has declared another reply type."""

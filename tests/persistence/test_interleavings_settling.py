@@ -15,7 +15,6 @@ from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import SHARDS, answered_after, pause, two
 from tests.persistence.kit import (
     Nodes,
-    eventually,
     late,
     lost_in_doubt,
     outcome,
@@ -26,8 +25,10 @@ from tests.persistence.kit import (
     turns,
 )
 from tests.persistence.reaching import Caller, heard
+from tests.support.waiting import spin_until
 
 
+@pytest.mark.verifies("a bug in actorkit itself, inside an entity")
 @pytest.mark.parametrize("when", ["before its append is sent", "while its append is held up", "after it was stored"])
 async def test_a_crash_of_the_shell_settles_in_doubt_and_the_entity_goes_on(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, when: str
@@ -75,6 +76,7 @@ async def test_a_crash_of_the_shell_settles_in_doubt_and_the_entity_goes_on(
     gate.set()
 
 
+@pytest.mark.verifies("P4")
 async def test_answers_that_wait_for_confirmation_leave_in_the_order_of_their_calls(nodes: Nodes) -> None:
     """The lease has run out, nobody else has had the shard, and the store takes its time to say so."""
     journal = nodes.journal()
@@ -182,7 +184,7 @@ async def test_an_activation_whose_shard_is_lost_while_it_is_being_opened_settle
     calls = [start(outcome(call)) for call in (account.put(2), account.boom(), account.put(3))]
     await turns()
     system.region.leases._lose([shard])
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert shard.epoch == 2
     journal.let_go()
     put, failed, last = await asyncio.gather(*calls)
@@ -191,6 +193,7 @@ async def test_an_activation_whose_shard_is_lost_while_it_is_being_opened_settle
     assert shard.epoch == 2
 
 
+@pytest.mark.verifies("P9")
 @pytest.mark.parametrize("failures", [1, 3])
 async def test_one_lost_append_of_many_costs_each_command_behind_it_one_more_run(nodes: Nodes, failures: int) -> None:
     """What is behind it is on its way, one append after the other, and conflicts."""
@@ -208,6 +211,7 @@ async def test_one_lost_append_of_many_costs_each_command_behind_it_one_more_run
     assert len(journal.appends) <= 1 + (failures + 1) * commands
 
 
+@pytest.mark.verifies("P4")
 async def test_what_waits_for_confirmation_leaves_in_order_although_the_entity_settles_meanwhile(nodes: Nodes) -> None:
     """Whoever asked for the confirmation is not there any more when it comes."""
     journal = nodes.journal()
@@ -229,6 +233,7 @@ async def test_what_waits_for_confirmation_leaves_in_order_although_the_entity_s
     assert await heard(system, 4) == ["before 1", "after 1", "before 3", "after 3"]
 
 
+@pytest.mark.verifies("P10")
 async def test_stopping_ends_every_call_wherever_it_is(nodes: Nodes) -> None:
     """Waiting for another's shard, for a commit, for confirmation, for keys, for what is true.
 

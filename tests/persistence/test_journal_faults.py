@@ -20,7 +20,6 @@ from tests.persistence.actors import Account
 from tests.persistence.kit import (
     Nodes,
     ScriptedJournal,
-    eventually,
     late,
     lost_for_lack_of_space,
     lost_in_doubt,
@@ -31,6 +30,7 @@ from tests.persistence.kit import (
     sync_failed,
     turns,
 )
+from tests.support.waiting import spin_until
 
 
 async def stored_notes(journal: ScriptedJournal, id: str) -> list[str]:
@@ -76,6 +76,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.verifies("an I/O error in a write or sync")
 @pytest.mark.parametrize("n", range(6))
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_the_nth_append_fails_while_more_are_behind_it(nodes: Nodes, fault: str, n: int) -> None:
@@ -94,6 +95,7 @@ async def test_the_nth_append_fails_while_more_are_behind_it(nodes: Nodes, fault
     await check(nodes, system, journal, "a", outcomes)
 
 
+@pytest.mark.verifies("an I/O error in a write or sync")
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_each_append_fails_twice_in_a_row(nodes: Nodes, fault: str) -> None:
     journal = nodes.journal()
@@ -104,11 +106,12 @@ async def test_each_append_fails_twice_in_a_row(nodes: Nodes, fault: str) -> Non
     for number in range(5):
         journal.script.extend([FAULTS[fault]] * 2)
         outcomes[f"n{number}"] = await outcome(account.note(f"n{number}"))
-    await eventually(lambda: not journal.script or not system.writer.queued)
+    await spin_until(lambda: not journal.script or not system.writer.queued)
     journal.script.clear()
     await check(nodes, system, journal, "a", outcomes)
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_a_keyed_command_whose_append_failed_answers_its_repetitions_the_same(nodes: Nodes, fault: str) -> None:
     journal = nodes.journal()
@@ -123,6 +126,7 @@ async def test_a_keyed_command_whose_append_failed_answers_its_repetitions_the_s
     await check(nodes, system, journal, "a", {"once": first})
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_a_keyed_refusal_whose_append_failed_is_settled_too(nodes: Nodes, fault: str) -> None:
     journal = nodes.journal()
@@ -138,6 +142,7 @@ async def test_a_keyed_refusal_whose_append_failed_is_settled_too(nodes: Nodes, 
     assert len(records) == 1
 
 
+@pytest.mark.verifies("a timed-out write commits after the owner has reloaded")
 async def test_an_append_that_was_given_up_and_arrives_later_is_dead(nodes: Nodes) -> None:
     """Fault 43: it reaches the store after the owner has read the journal, and must not be stored any more."""
     journal = nodes.journal()
@@ -149,12 +154,13 @@ async def test_an_append_that_was_given_up_and_arrives_later_is_dead(nodes: Node
     outcomes = {"late": await outcome(account.note("late"))}
     assert outcomes["late"] == ["late"], "it was run again"
     arrives.set()
-    await eventually(lambda: journal.late_results)
+    await spin_until(lambda: journal.late_results)
     [[result]] = journal.late_results
     assert isinstance(result, Fenced)
     await check(nodes, system, journal, "a", outcomes)
 
 
+@pytest.mark.verifies("a write times out but was committed")
 async def test_a_late_append_that_arrives_before_the_epoch_is_raised_counts_once(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, deadline_default_s=20)
@@ -167,13 +173,14 @@ async def test_a_late_append_that_arrives_before_the_epoch_is_raised_counts_once
     await asyncio.sleep(2)
     assert not reply.done(), "nothing is said before the epoch was raised"
     arrives.set()
-    await eventually(lambda: journal.late_results)
+    await spin_until(lambda: journal.late_results)
     assert isinstance(journal.late_results[0][0], Appended)
     journal.leases_fail = None
     assert await reply == ["late"]
     await check(nodes, system, journal, "a", {"late": await reply})
 
 
+@pytest.mark.verifies("P1", "one shard in a batch is fenced, or one payload is refused")
 async def test_a_batch_in_which_one_shard_is_fenced_hurts_only_that_shard(nodes: Nodes) -> None:
     """Fault 44."""
     journal = nodes.journal()
@@ -204,6 +211,7 @@ async def test_a_batch_in_which_one_shard_is_fenced_hurts_only_that_shard(nodes:
         assert await stored_notes(journal, id) == ["x"]
 
 
+@pytest.mark.verifies("one shard in a batch is fenced, or one payload is refused")
 async def test_a_batch_in_which_one_payload_is_refused_hurts_only_that_command(nodes: Nodes) -> None:
     """Fault 44."""
     journal = nodes.journal(MemoryJournal(payload_max_bytes=10_000))
@@ -219,6 +227,7 @@ async def test_a_batch_in_which_one_payload_is_refused_hurts_only_that_command(n
         assert await account.note("y") == (["y"] if number == 2 else ["x", "y"])
 
 
+@pytest.mark.verifies("one shard in a batch is fenced, or one payload is refused")
 async def test_a_refused_payload_in_the_middle_of_one_entitys_commands_is_left_out(nodes: Nodes) -> None:
     journal = nodes.journal(MemoryJournal(payload_max_bytes=10_000))
     system = await nodes.start(journal, deadline_default_s=20)
@@ -233,6 +242,7 @@ async def test_a_refused_payload_in_the_middle_of_one_entitys_commands_is_left_o
     await check(nodes, system, journal, "a", {"1": results[0], "2": results[1], large: results[2], "4": results[3]})
 
 
+@pytest.mark.verifies("P1")
 @pytest.mark.parametrize("seed", range(3))
 async def test_another_writer_in_between_is_a_conflict_that_is_settled(nodes: Nodes, seed: int) -> None:
     """A conflict cannot come from a second owner, which is fenced; still, nothing may be lost by one."""
@@ -260,6 +270,7 @@ async def test_another_writer_in_between_is_a_conflict_that_is_settled(nodes: No
     assert len(results[-1]) == 6
 
 
+@pytest.mark.verifies("P12")
 async def test_after_a_failed_sync_nothing_is_acknowledged_and_the_process_is_told_to_end(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, deadline_default_s=1)
@@ -276,6 +287,7 @@ async def test_after_a_failed_sync_nothing_is_acknowledged_and_the_process_is_to
     assert "later" not in await stored_notes(journal, "a")
 
 
+@pytest.mark.verifies("P5")
 async def test_queries_that_saw_what_a_failed_sync_may_have_lost_are_not_answered(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, deadline_default_s=1)
@@ -287,6 +299,7 @@ async def test_queries_that_saw_what_a_failed_sync_may_have_lost_are_not_answere
     assert isinstance(notes, OutcomeUnknown | Unavailable)
 
 
+@pytest.mark.verifies("an unreachable journal")
 async def test_a_store_that_cannot_be_read_when_an_entity_is_recovered_and_then_can(nodes: Nodes) -> None:
     journal = nodes.journal()
     async with nodes.running(ScriptedJournal(journal.inner)) as first:
@@ -301,6 +314,7 @@ async def test_a_store_that_cannot_be_read_when_an_entity_is_recovered_and_then_
     assert await reply == ["1", "2"]
 
 
+@pytest.mark.verifies("P10", "an unreachable journal")
 async def test_calls_to_a_store_that_stays_unreadable_end_unavailable_in_time(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -319,6 +333,7 @@ async def test_calls_to_a_store_that_stays_unreadable_end_unavailable_in_time(no
     assert await account.note("x") == ["x"], "the first call after the store is back succeeds"
 
 
+@pytest.mark.verifies("an unreachable journal")
 async def test_a_store_that_cannot_be_read_while_settling(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, deadline_default_s=60)
@@ -335,6 +350,7 @@ async def test_a_store_that_cannot_be_read_while_settling(nodes: Nodes) -> None:
     await check(nodes, system, journal, "a", {"1": await first, "2": await second})
 
 
+@pytest.mark.verifies("P7", "a crash while a snapshot is written")
 async def test_a_crash_while_a_snapshot_is_written_harms_nobody(nodes: Nodes) -> None:
     """Fault 26."""
     journal = nodes.journal()
@@ -342,11 +358,11 @@ async def test_a_crash_while_a_snapshot_is_written_harms_nobody(nodes: Nodes) ->
     account = system.get(Account, "a")
     journal.snapshots_fail = JournalUnavailable("input/output error")
     outcomes = {f"{number}": await account.note(f"{number}") for number in range(6)}
-    await eventually(lambda: system.snapshots.failed == 3)
+    await spin_until(lambda: system.snapshots.failed == 3)
     assert await journal.inner.load_snapshots("account/a") == []
     journal.snapshots_fail = None
     outcomes |= {f"{number}": await account.note(f"{number}") for number in range(6, 10)}
-    await eventually(lambda: system.snapshots.saved == 2)
+    await spin_until(lambda: system.snapshots.saved == 2)
     await check(nodes, system, journal, "a", outcomes)
 
 

@@ -13,7 +13,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from tests.persistence.actors import Account, Broke
-from tests.persistence.kit import ScriptedJournal, eventually, lost_for_lack_of_space, outcome, sent, start, turns
+from tests.persistence.kit import ScriptedJournal, lost_for_lack_of_space, outcome, sent, start, turns
+from tests.support.waiting import spin_until
 
 
 class SlowJournal(ScriptedJournal):
@@ -128,21 +129,22 @@ async def test_keys_are_looked_up_while_earlier_commands_are_committed(nodes):
     calls = []
     for number in range(3):
         calls.append(start(put(account, f"k{number}", 10 + number)))
-        await eventually(lambda number=number: f"put {10 + number}" in Account.runs)
+        await spin_until(lambda number=number: f"put {10 + number}" in Account.runs)
     journal.let_go()
     assert await asyncio.gather(*calls) == [11, 22, 34]
 
 
+@pytest.mark.verifies("P3")
 async def test_a_key_that_is_stored_while_the_read_misses_it_acts_once(nodes):
     journal = SlowJournal()
     account = (await nodes.start(journal, keys_in_memory=0)).get(Account, "a")
     await put(account, "first")
     journal.hold()
     original = start(put(account, "k", 10))
-    await eventually(lambda: "put 10" in Account.runs)
+    await spin_until(lambda: "put 10" in Account.runs)
     journal.reads_gate, reads = asyncio.Event(), journal.calls["find_keys"]
     other, repeated = start(put(account, "other", 100)), start(put(account, "k", 10))
-    await eventually(lambda: journal.calls["find_keys"] > reads)
+    await spin_until(lambda: journal.calls["find_keys"] > reads)
     journal.let_go()
     assert await original == 11
     journal.reads_gate.set()
@@ -174,6 +176,7 @@ async def test_a_limit_on_keys_is_exact_under_concurrent_calls_and_after_a_resta
     assert all(isinstance(reply, Overloaded) for reply in replies[50:])
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.randomized
 @pytest.mark.parametrize("case", range(25))
 async def test_keys_agree_with_a_dictionary_whatever_the_timing(nodes, case):
@@ -290,7 +293,7 @@ async def test_redeliveries_from_many_senders_are_looked_up_together(nodes, monk
 
     monkeypatch.setattr(system.region, "begin", hold_deliveries)
     await asyncio.gather(*(system.get(Sender, f"{number}").pay() for number in range(100)))
-    await eventually(lambda: len(held) == 100)
+    await spin_until(lambda: len(held) == 100)
     monkeypatch.undo()
 
     def redeliver(calls):

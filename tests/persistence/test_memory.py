@@ -18,7 +18,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from tests.persistence.actors import Account, AccountState, Noted, Put
 from tests.persistence.interleaving import pause, two
-from tests.persistence.kit import Nodes, eventually, lost_in_doubt, outcome, start, stored_without_answer, turns
+from tests.persistence.kit import Nodes, lost_in_doubt, outcome, start, stored_without_answer, turns
+from tests.support.waiting import spin_until
 
 
 @pytest.fixture(autouse=True)
@@ -107,7 +108,7 @@ async def test_an_entity_whose_shard_is_lost_is_freed(nodes: Nodes, busy: bool) 
     await pause(nodes, first)
     await second.get(Account, "a").balance()
     journal.let_go()
-    await eventually(lambda: first.region.entities == 0)
+    await spin_until(lambda: first.region.entities == 0)
     await asyncio.gather(*calls)
     calls.clear()
     await asyncio.sleep(5)
@@ -238,6 +239,7 @@ async def test_the_fingerprints_of_keys_are_bounded_for_each_entity_and_for_all(
     assert system.region.entities == services.states_bytes == services.keys_bytes == 0
 
 
+@pytest.mark.verifies("P9")
 async def test_an_idle_entity_keeps_no_replies_in_memory(nodes: Nodes) -> None:
     system = await nodes.start()
     parrot, text = system.get(Parrot, "a"), "x" * 20_000
@@ -268,6 +270,7 @@ async def test_repeated_calls_read_no_more_large_replies_ahead_than_find_room(no
     assert max(held) <= 100_000
 
 
+@pytest.mark.verifies("P9")
 async def test_what_queries_have_read_is_bounded_by_its_size_while_it_waits_for_commits(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, answers_max_bytes=100_000, deadline_default_s=20)
@@ -276,7 +279,7 @@ async def test_what_queries_have_read_is_bounded_by_its_size_while_it_waits_for_
     assert services.answers_bytes == 0
     journal.hold()
     put = start(account.put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     read = [start(outcome(account.notes())) for _ in range(20)]
     await turns()
     assert 90_000 < services.answers_bytes <= 100_000

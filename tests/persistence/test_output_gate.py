@@ -20,29 +20,22 @@ from actorkit import (
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from tests.persistence.actors import Account, Broke
-from tests.persistence.kit import (
-    Nodes,
-    eventually,
-    lost_for_lack_of_space,
-    outcome,
-    settings,
-    start,
-    stored_in_doubt,
-    turns,
-)
+from tests.persistence.kit import Nodes, lost_for_lack_of_space, outcome, settings, start, stored_in_doubt, turns
 from tests.persistence.reaching import Caller, Step, Steps, heard
+from tests.support.waiting import spin_until
 
 
 def not_done(*tasks: asyncio.Future[Any]) -> bool:
     return not any(task.done() for task in tasks)
 
 
+@pytest.mark.verifies("P2")
 async def test_a_reply_leaves_only_after_its_append_was_acknowledged(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
     journal.hold()
     reply = start(system.get(Account, "a").put(5))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     assert not_done(reply)
     assert await journal.inner.read_stream("account/a", after=0, limit=10) == []
@@ -67,15 +60,16 @@ async def test_later_commands_of_an_entity_run_while_an_append_is_on_its_way(nod
     assert await account.balance() == 0
     journal.hold()
     replies = [start(account.put(1))]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     replies += [start(account.put(amount)) for amount in range(2, 101)]
-    await eventually(lambda: len(Account.runs) == 100)
+    await spin_until(lambda: len(Account.runs) == 100)
     assert not_done(*replies)
     journal.let_go()
     assert await asyncio.gather(*replies) == [amount * (amount + 1) // 2 for amount in range(1, 101)]
     assert len(journal.appends) == 2, "what gathered while the first was on its way shares one commit"
 
 
+@pytest.mark.verifies("P2")
 async def test_queries_refusals_and_no_ops_that_saw_uncommitted_events_wait_for_them(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -85,7 +79,7 @@ async def test_queries_refusals_and_no_ops_that_saw_uncommitted_events_wait_for_
     put, query_, refusal, no_op = (
         start(call) for call in (account.put(5), account.balance(), account.take(9), account.nothing())
     )
-    await eventually(lambda: "nothing" in Account.runs)
+    await spin_until(lambda: "nothing" in Account.runs)
     await turns()
     assert not_done(put, query_, refusal, no_op)
     journal.let_go()
@@ -138,11 +132,12 @@ async def test_one_entity_waiting_for_the_disk_does_not_hold_up_anothers_queries
     assert await other.balance() == 0
     journal.hold()
     put = start(one.put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     assert await other.balance() == 0
     assert not_done(put)
 
 
+@pytest.mark.verifies("P5")
 @pytest.mark.parametrize("how", ["put", "query", "refusal"])
 async def test_an_answer_that_saw_an_event_which_was_refused_does_not_leave_as_it_was(nodes: Nodes, how: str) -> None:
     """A's event is too large for the journal: nobody may hear of a state that includes it."""
@@ -158,7 +153,7 @@ async def test_an_answer_that_saw_an_event_which_was_refused_does_not_leave_as_i
     for call in calls.values():
         call.close()
     seer = start(chosen)
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     journal.let_go()
     with pytest.raises(HandlerFailed):
@@ -171,6 +166,7 @@ async def test_an_answer_that_saw_an_event_which_was_refused_does_not_leave_as_i
         assert await seer == {"put": 11, "query": 10}[how]
 
 
+@pytest.mark.verifies("P5")
 async def test_a_refusal_after_emit_that_saw_an_event_which_was_refused_is_decided_again(nodes: Nodes) -> None:
     journal = nodes.journal(MemoryJournal(payload_max_bytes=10_000))
     system = await nodes.start(journal)
@@ -179,7 +175,7 @@ async def test_a_refusal_after_emit_that_saw_an_event_which_was_refused_is_decid
     journal.hold()
     refused = start(account.put(90, "x" * (journal.capabilities.payload_max_bytes + 1)))
     seer = start(account.put_then_reject(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     journal.let_go()
     with pytest.raises(HandlerFailed):
@@ -190,6 +186,7 @@ async def test_a_refusal_after_emit_that_saw_an_event_which_was_refused_is_decid
     assert await account.balance() == 10
 
 
+@pytest.mark.verifies("a handler raises an exception")
 async def test_a_handlers_failure_that_saw_uncommitted_events_waits_for_them(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -197,7 +194,7 @@ async def test_a_handlers_failure_that_saw_uncommitted_events_waits_for_them(nod
     await account.balance()
     journal.hold()
     put, boom = start(account.put(5)), start(account.boom())
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     assert not_done(put, boom)
     journal.let_go()
@@ -208,6 +205,7 @@ async def test_a_handlers_failure_that_saw_uncommitted_events_waits_for_them(nod
     assert await account.balance() == 5
 
 
+@pytest.mark.verifies("P2")
 async def test_messages_to_others_wait_and_leave_in_order(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -216,7 +214,7 @@ async def test_messages_to_others_wait_and_leave_in_order(nodes: Nodes) -> None:
     await heard(system, 0)
     journal.hold()
     replies = [start(call) for call in (caller.emit_and_tell("1"), caller.tell_only("2"), caller.emit_and_tell("3"))]
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await asyncio.sleep(0.2)
     assert not_done(*replies)
     assert await heard(system, 0) == []
@@ -234,7 +232,7 @@ async def test_what_is_stored_is_answered_and_told_although_the_rest_cannot_be_s
     journal.hold()
     journal.script.append(stored_in_doubt)
     first = start(outcome(caller.emit_and_tell("1")))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     second, third = start(outcome(caller.emit_and_tell("2"))), start(outcome(caller.names()))
     await turns()
     journal.reads_fail = JournalUnavailable("cannot be reached")
@@ -247,6 +245,7 @@ async def test_what_is_stored_is_answered_and_told_although_the_rest_cannot_be_s
     assert await heard(system, 4) == ["before 1", "after 1", "before 2", "after 2"]
 
 
+@pytest.mark.verifies("a handler raises an exception")
 @pytest.mark.parametrize("how", ["tell_then_reject", "tell_then_fail"])
 async def test_messages_and_reminders_of_a_rejected_or_failed_command_never_leave(nodes: Nodes, how: str) -> None:
     system = await nodes.start()
@@ -320,6 +319,7 @@ async def test_a_reminder_that_is_set_again_each_time_repeats_until_it_is_forgot
     assert await heard(system, 0) == ["tick"] * 4
 
 
+@pytest.mark.verifies("P2")
 async def test_a_published_view_shows_only_what_is_durable(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)
@@ -331,7 +331,7 @@ async def test_a_published_view_shows_only_what_is_durable(nodes: Nodes) -> None
     journal.hold()
     before = journal.held
     reply = start(caller.emit_and_tell("2"))
-    await eventually(lambda: journal.held > before)
+    await spin_until(lambda: journal.held > before)
     await turns()
     assert view.get("c") == (1, 1)
     journal.let_go()
@@ -355,7 +355,7 @@ async def test_a_published_value_is_not_the_live_states_own_object(nodes: Nodes)
     await system.get(Shared, "s").step("1")
     journal.hold()
     second = start(system.get(Shared, "s").step("2"))
-    await eventually(lambda: journal.held == 2)
+    await spin_until(lambda: journal.held == 2)
     entry = view.get("s")
     assert entry is not None
     assert entry == (["1"], 1), "the uncommitted second event shows"
@@ -372,21 +372,23 @@ async def test_a_reply_is_not_the_live_states_own_object(nodes: Nodes) -> None:
     assert await account.notes() == ["1", "2"]
 
 
+@pytest.mark.verifies("P2")
 async def test_a_snapshot_is_stored_only_after_its_event(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, snapshot_every_events=1)
     await system.get(Account, "a").balance()
     journal.hold()
     reply = start(system.get(Account, "a").put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await turns()
     assert await journal.inner.load_snapshots("account/a") == []
     journal.let_go()
     await reply
-    await eventually(lambda: system.snapshots.saved)
+    await spin_until(lambda: system.snapshots.saved)
     assert [snapshot.sequence for snapshot in await journal.inner.load_snapshots("account/a")] == [1]
 
 
+@pytest.mark.verifies("P9")
 async def test_a_full_gate_answers_overloaded_at_once_until_answers_have_left(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, calls_max=10)
@@ -410,7 +412,7 @@ async def test_an_append_that_fails_while_the_gate_is_full_does_not_stop_the_ent
     journal.hold()
     journal.script.append(lost_for_lack_of_space)
     replies = [start(account.put(1)) for _ in range(4)]
-    await eventually(lambda: len(Account.runs) == 4)
+    await spin_until(lambda: len(Account.runs) == 4)
     await turns()
     journal.let_go()
     assert await asyncio.gather(*replies) == list(range(1, 5))

@@ -97,6 +97,7 @@ class Model:
                     assert isinstance(result, OutcomeUnknown), repr(result)
 
 
+@pytest.mark.verifies("P3", "an I/O error in a write or sync")
 @pytest.mark.parametrize("keyed", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_whatever_fails_nothing_acknowledged_is_lost_and_nothing_acts_twice(

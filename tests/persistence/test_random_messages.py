@@ -105,6 +105,7 @@ class Wallet(PersistentActor[Purse, Moved | Kept], name="random.wallet"):
         return self.state
 
 
+@pytest.mark.verifies("P14")
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_whatever_fails_every_message_and_reminder_acts_once_and_in_order(nodes: Nodes, seed: int) -> None:
     print(f"seed {seed}")

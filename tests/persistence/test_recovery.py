@@ -18,7 +18,8 @@ from actorkit.persistence.recovery import recover
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.snapshots import encode_snapshot, event_digest
 from tests.persistence.actors import Account, AccountState
-from tests.persistence.kit import Nodes, ScriptedJournal, eventually, take_over, turns
+from tests.persistence.kit import Nodes, ScriptedJournal, take_over, turns
+from tests.support.waiting import spin_until
 
 
 def account_type() -> Any:
@@ -51,6 +52,7 @@ async def fold(journal: Any, **how: Any) -> Any:
     return await recover(journal, account_type(), "account/a", **{"page_events": 1000, **how})
 
 
+@pytest.mark.verifies("P7")
 @given(
     amounts=strategies.lists(strategies.integers(-100, 100), max_size=30),
     snapshots=strategies.sets(strategies.integers(1, 30)),
@@ -82,6 +84,7 @@ def test_any_snapshots_and_the_tail_give_the_state_that_all_events_give(
     asyncio.run(check())
 
 
+@pytest.mark.verifies("P7")
 @given(
     steps=strategies.lists(strategies.integers(0, 5), min_size=1, max_size=20),
     snapshot=strategies.integers(1, 20),
@@ -112,7 +115,7 @@ async def with_snapshots(nodes: Nodes, count: int = 6) -> ScriptedJournal:
     async with nodes.running(journal, snapshot_every_events=1) as system:
         for number in range(count):
             await system.get(Account, "a").note(f"{number}")
-            await eventually(lambda n=number: system.snapshots.saved == n + 1)
+            await spin_until(lambda n=number: system.snapshots.saved == n + 1)
     return ScriptedJournal(journal.inner)
 
 
@@ -128,6 +131,7 @@ async def test_the_newest_snapshots_are_kept_and_used(nodes: Nodes) -> None:
     assert system.counters.snapshots_ignored == 0
 
 
+@pytest.mark.verifies("a corrupt snapshot")
 @pytest.mark.parametrize("how", ["bit", "empty", "short", "other bytes"])
 async def test_a_corrupt_snapshot_is_ignored_and_counted_and_an_older_one_taken(nodes: Nodes, how: str) -> None:
     """Fault 25."""
@@ -143,6 +147,7 @@ async def test_a_corrupt_snapshot_is_ignored_and_counted_and_an_older_one_taken(
     assert system.counters.events_replayed == 2
 
 
+@pytest.mark.verifies("P7", "a corrupt snapshot")
 async def test_all_snapshots_may_be_corrupt_or_deleted(nodes: Nodes) -> None:
     journal = await with_snapshots(nodes)
     for stored in await journal.inner.load_snapshots("account/a"):
@@ -155,6 +160,7 @@ async def test_all_snapshots_may_be_corrupt_or_deleted(nodes: Nodes) -> None:
         assert await system.get(Account, "a").notes() == NOTES
 
 
+@pytest.mark.verifies("P7")
 async def test_a_snapshot_of_another_history_is_ignored(nodes: Nodes) -> None:
     """The same sequence, another event: the store went back and went another way."""
     ours, theirs = await with_snapshots(nodes), nodes.journal()
@@ -222,7 +228,7 @@ async def test_a_slow_recovery_is_followed_by_a_snapshot(nodes: Nodes, monkeypat
     await asyncio.sleep(1)
     slow.reads_gate.set()
     await notes
-    await eventually(lambda: system.snapshots.saved == 1)
+    await spin_until(lambda: system.snapshots.saved == 1)
     assert [s.sequence for s in await journal.inner.load_snapshots("account/a")] == [5]
 
 
@@ -267,6 +273,7 @@ async def put_directly(journal: Any, stream: str, name: str, version: int, paylo
     await journal.inner.depart("another")
 
 
+@pytest.mark.verifies("a stored event cannot be decoded or applied")
 @pytest.mark.parametrize(
     ("name", "version", "payload", "says"),
     [
@@ -307,6 +314,7 @@ async def test_an_event_of_a_newer_program_is_one_error_with_no_others_behind_it
     assert failed.value.__context__ is None
 
 
+@pytest.mark.verifies("a stored event cannot be decoded or applied")
 async def test_an_event_that_its_state_cannot_apply_stops_its_own_stream_only(nodes: Nodes) -> None:
     class Picky(State):
         numbers: list[int] = field(default_factory=list[int])
@@ -335,7 +343,7 @@ async def test_an_event_that_its_state_cannot_apply_stops_its_own_stream_only(no
     view = system.view(Counter.length)
     with pytest.raises(RecoveryFailed):
         await system.get(Counter, "bad").count(1)
-    await eventually(lambda: system.ready is None)
+    await spin_until(lambda: system.ready is None)
     assert view.get("good") == (1, 1)
     assert await system.get(Counter, "good").count(2) == 2
 
@@ -421,6 +429,7 @@ async def test_many_idle_entities_leave_in_steps_between_which_others_get_their_
     assert max(steps) <= 1_000
 
 
+@pytest.mark.verifies("P9")
 async def test_too_many_entities_make_the_least_recently_used_leave(nodes: Nodes) -> None:
     system = await nodes.start(entities_max=10)
     for number in range(50):
@@ -438,7 +447,7 @@ async def test_a_busy_entity_does_not_leave(nodes: Nodes) -> None:
     await system.get(Account, "a").balance()
     journal.hold()
     put = asyncio.ensure_future(system.get(Account, "a").put.options(deadline_s=100)(5))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     await asyncio.sleep(10)
     await system.get(Account, "b").balance()
     assert not put.done()
@@ -447,6 +456,7 @@ async def test_a_busy_entity_does_not_leave(nodes: Nodes) -> None:
     assert await system.get(Account, "a").balance() == 5
 
 
+@pytest.mark.verifies("P9")
 async def test_recoveries_are_bounded(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, recoveries_max=3)
@@ -455,7 +465,7 @@ async def test_recoveries_are_bounded(nodes: Nodes, monkeypatch: pytest.MonkeyPa
     journal.reads_gate = asyncio.Event()
     reading = Reading(journal)
     calls = [asyncio.ensure_future(system.get(Account, f"a{n}").put(1)) for n in range(20)]
-    await eventually(lambda: reading.now == 3)
+    await spin_until(lambda: reading.now == 3)
     journal.reads_gate.set()
     assert await asyncio.gather(*calls) == [1] * 20
     assert reading.most == 3
@@ -498,6 +508,7 @@ async def test_entities_that_are_asked_for_together_come_into_memory_with_few_re
 # -------------------------------------------------------------------------------------------------------- past and time
 
 
+@pytest.mark.verifies("P7")
 async def test_the_state_at_any_version_and_time_while_the_live_entity_goes_on(nodes: Nodes) -> None:
     system = await nodes.start(snapshot_every_events=3)
     account = system.get(Account, "a")
@@ -533,6 +544,7 @@ async def test_the_past_needs_either_a_version_or_a_time(nodes: Nodes, how: dict
         await system.state_at(Account, "a", **how)
 
 
+@pytest.mark.verifies("the wall clock jumps")
 async def test_event_times_never_decrease_although_the_clock_does(nodes: Nodes) -> None:
     """Fault 11."""
     journal = nodes.journal()

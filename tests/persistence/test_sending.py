@@ -90,6 +90,7 @@ async def received(system: Any, count: int, id: str = "r") -> list[str]:
 # ------------------------------------------------------------------------------------------------------- what is stored
 
 
+@pytest.mark.verifies("P14")
 async def test_events_messages_and_reminders_of_one_command_are_one_append(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, entities=[Account])
@@ -119,6 +120,7 @@ async def test_events_messages_and_reminders_of_one_command_are_one_append(nodes
     await done
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("how", ["its key", "its command id"])
 @pytest.mark.parametrize("what", ["message", "reminder"])
 async def test_a_command_that_only_sends_or_reminds_acts_once_like_one_with_events(
@@ -239,6 +241,7 @@ async def test_only_commands_decide(nodes: Nodes, does: Callable[[Any], None]) -
 # ------------------------------------------------------------------------------------------------------------- messages
 
 
+@pytest.mark.verifies("P14")
 async def test_messages_of_one_sender_to_one_receiver_are_handled_in_order_however_many_there_are(nodes: Nodes) -> None:
     """More than travel together, from commands that overlap."""
     system = await nodes.start()
@@ -254,6 +257,7 @@ async def test_messages_of_one_sender_to_one_receiver_are_handled_in_order_howev
     assert await system.get(Account, "next").notes() == [note for note, how in messages if how == "pass on"]
 
 
+@pytest.mark.verifies("P14")
 @pytest.mark.parametrize("how", ["refuse", "refuse after emit"])
 @pytest.mark.parametrize("at", [0, 2, 4])
 async def test_a_message_that_is_refused_is_listed_and_the_others_go_on_at_once(
@@ -276,6 +280,7 @@ async def test_a_message_that_is_refused_is_listed_and_the_others_go_on_at_once(
     assert len(await received(system, 4)) == 4
 
 
+@pytest.mark.verifies("a message or reminder cannot be handled")
 @pytest.mark.parametrize("at", [0, 2, 4])
 async def test_a_message_that_cannot_be_handled_holds_up_its_lane_only_and_order_is_kept(nodes: Nodes, at: int) -> None:
     system = await nodes.start()
@@ -315,6 +320,7 @@ async def test_a_message_that_has_nobody_to_pass_on_to_holds_up_those_behind_it(
     assert await account.notes() == ["2", "4"]
 
 
+@pytest.mark.verifies("P9")
 async def test_too_many_messages_behind_one_that_cannot_be_handled_are_overload(nodes: Nodes) -> None:
     system = await nodes.start(lane_max_messages=10)
     Receiver.broken.add("0")
@@ -374,6 +380,7 @@ async def test_a_reminder_of_the_same_name_moves_it_and_forgetting_takes_it_back
     assert await sender.steps() == ["b 5", "a 20"]
 
 
+@pytest.mark.verifies("P14")
 @pytest.mark.parametrize("down_s", [0, 3600, 40 * 24 * 3600])
 async def test_a_reminder_comes_once_whatever_was_down_when_it_was_due(nodes: Nodes, down_s: float) -> None:
     journal = nodes.journal()
@@ -407,6 +414,7 @@ async def test_a_reminder_may_be_of_somebody_elses_command_and_at_a_given_time(n
     assert await system.get(Account, "a").balance() == 5
 
 
+@pytest.mark.verifies("a message or reminder cannot be handled")
 async def test_a_reminder_whose_command_fails_comes_again_and_one_that_is_refused_is_listed(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal)

@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, State, applies, command, field, query
 from actorkit.persistence.meaning import shared
-from tests.persistence.kit import Nodes, ScriptedJournal, eventually
+from tests.persistence.kit import Nodes, ScriptedJournal
+from tests.support.waiting import spin_until
 
 
 class Counted(Event, name="tests.word-counted"):
@@ -45,6 +46,7 @@ def said(lines: list[Any], event: str) -> list[str]:
     return [line["why"] for line in lines if line["event"] == event]
 
 
+@pytest.mark.verifies("P7")
 async def test_a_state_with_a_defaultdict_works_for_ever_without_snapshots(nodes: Nodes) -> None:
     journal = nodes.journal()
     with capture_logs() as lines:
@@ -128,13 +130,14 @@ class After(PersistentActor[RightTotal, Counted], name="tests.total"):
         return self.state.total
 
 
+@pytest.mark.verifies("P7")
 async def test_a_corrected_applies_method_counts_for_all_events(nodes: Nodes) -> None:
     journal = nodes.journal()
     async with nodes.running(journal) as system:
         for id in "ab":
             await system.get(Before, id).add(1_000)
             assert await system.get(Before, id).add(1) == 2_002
-        await eventually(lambda: system.snapshots.saved == 2)
+        await spin_until(lambda: system.snapshots.saved == 2)
     with capture_logs() as lines:
         async with nodes.running(ScriptedJournal(journal.inner)) as system:
             for id in "ab":
@@ -143,7 +146,7 @@ async def test_a_corrected_applies_method_counts_for_all_events(nodes: Nodes) ->
                     assert (await system.state_at(After, id, version=version)).state.total == version
             assert system.counters.snapshots_ignored == 2
             assert await system.get(After, "a").add(1) == 1_002
-            await eventually(lambda: system.snapshots.saved == 1)
+            await spin_until(lambda: system.snapshots.saved == 1)
     [why] = said(lines, "entity.snapshot_ignored")
     assert "made by other code" in why
     async with nodes.running(ScriptedJournal(journal.inner)) as system:
@@ -231,6 +234,7 @@ class Holder(PersistentActor[Failing, Counted], name="tests.holder"):
         return type(self.state.held).__name__
 
 
+@pytest.mark.verifies("P7")
 @pytest.mark.parametrize(
     ("word", "held"), [("deep", "list"), ("surrogate", "str"), ("circle", "list"), ("unequal", "Unequal")]
 )
@@ -268,6 +272,7 @@ class Shop(PersistentActor[Baskets, Counted], name="tests.shop"):
         return self.state.all[0].words
 
 
+@pytest.mark.verifies("P7")
 async def test_an_object_in_two_places_of_a_state_stays_one(nodes: Nodes) -> None:
     journal = nodes.journal()
     async with nodes.running(journal, snapshot_every_events=1) as system:

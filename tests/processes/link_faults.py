@@ -20,9 +20,9 @@ from random import Random
 
 from tests.processes.links import Links
 from tests.processes.namespaces import Namespaces
-from tests.processes.nodes import until
 from tests.processes.proxies import Proxies
 from tests.processes.story import Story, cluster
+from tests.support.waiting import until
 
 __all__ = ["LINKS", "befall"]
 

@@ -18,11 +18,11 @@ from pathlib import Path
 
 import asyncpg
 
-from tests.postgres import PostgresServer
 from tests.processes.links import Place, Way
 from tests.processes.namespaces import Namespaces
-from tests.processes.nodes import until
 from tests.processes.story import Story, cluster
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 SERVED_MAX_S = 15.0
 """Three times what is promised: machines of a test service are slow, and do other things meanwhile."""

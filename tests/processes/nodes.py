@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -16,23 +16,13 @@ import aiohttp
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.access import operator_token
 from tests.processes.links import Links, Loopback, Place
+from tests.support.waiting import until
 
 PROJECT = Path(__file__).parent.parent.parent
 START_MAX_S = 60.0
 """For all that is not measured: a machine that does much else may take long."""
 CAPACITY_SERVICE = ("examples.capacity_service", "node")
 
-_POLL_S = 0.02
-
-
-async def until(true: Callable[[], Awaitable[bool]], what: str, *, within_s: float = START_MAX_S) -> None:
-    """Polls another process. Raises ``AssertionError``."""
-    try:
-        async with asyncio.timeout(within_s):
-            while not await true():
-                await asyncio.sleep(_POLL_S)
-    except TimeoutError:
-        raise AssertionError(f"not within {within_s:g} s: {what}") from None
 
 
 class NodeProcess:

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.postgres import PostgresServer
-from tests.processes.nodes import NodeProcess, until
+from tests.processes.nodes import NodeProcess
 from tests.processes.story import cluster
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 TAKE_OVER_MAX_S = 10.0
 """Twice what is promised: machines of a test service are slow, and do other things meanwhile."""
@@ -23,6 +24,7 @@ LEASE_S = 3.0
 pytestmark = pytest.mark.timeout(300)
 
 
+@pytest.mark.verifies("P3", "P11")
 async def test_a_node_that_is_killed_under_load_is_replaced_and_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:
         nodes = story.nodes
@@ -64,6 +66,7 @@ async def test_every_node_answers_for_every_pool_and_shows_what_others_have_writ
         assert await story.nodes.stop_all() == [0, 0, 0]
 
 
+@pytest.mark.verifies("SIGSTOP for three lease times, then SIGCONT")
 @pytest.mark.slow
 async def test_a_node_that_is_paused_for_three_leases_does_no_harm_when_it_goes_on(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:

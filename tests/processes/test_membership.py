@@ -22,6 +22,7 @@ def look_at(story: Story, what: str) -> None:
     assert story.failures == []
 
 
+@pytest.mark.verifies("P8")
 async def test_nodes_leave_and_join_under_load_and_no_request_fails(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:
         nodes = story.nodes

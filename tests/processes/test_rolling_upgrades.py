@@ -18,8 +18,9 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.checkers import audit_journal, read_contents
 from tests.processes.callers import ATTEMPT_MAX_S, nothing_is_owed
-from tests.processes.nodes import NodeProcess, Nodes, processes, until
+from tests.processes.nodes import NodeProcess, Nodes, processes
 from tests.processes.purses import purse_of
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.slow,
@@ -134,6 +135,7 @@ class Cluster:
         return await self.arrived() >= {*gifts}
 
 
+@pytest.mark.verifies("P16")
 async def test_releases_follow_each_other_forward_and_back_and_no_call_fails(tmp_path: Path) -> None:
     async with processes(tmp_path, ["n1", "n2", "n3"], program=["tests.processes.purses"]) as nodes:
         cluster, last = Cluster(nodes), nodes[2]

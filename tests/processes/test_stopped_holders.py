@@ -110,6 +110,7 @@ def is_taken(file: Path) -> bool:
     return False
 
 
+@pytest.mark.verifies("another process holds SQLite's write lock")
 @pytest.mark.parametrize("how", ["goes on", "killed"])
 async def test_who_is_stopped_as_the_next_in_line_is_gone_around(tmp_path: Path, others: list[Other], how: str) -> None:
     file = tmp_path / "journal.db"
@@ -136,6 +137,7 @@ async def test_who_is_stopped_as_the_next_in_line_is_gone_around(tmp_path: Path,
     await journal.close()
 
 
+@pytest.mark.verifies("another process holds SQLite's write lock")
 @pytest.mark.parametrize("how", ["goes on", "killed"])
 async def test_who_is_stopped_in_a_transaction_makes_writes_unavailable_in_time_until_it_ends(
     tmp_path: Path, others: list[Other], how: str

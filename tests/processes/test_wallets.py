@@ -34,9 +34,10 @@ from actorkit.testing.checkers import (
 )
 from tests.processes.callers import ATTEMPT_MAX_S, nothing_is_owed, now_us
 from tests.processes.links import Links
-from tests.processes.nodes import NodeProcess, Nodes, processes, until
+from tests.processes.nodes import NodeProcess, Nodes, processes
 from tests.processes.proxies import Proxies
 from tests.processes.wallets import AT_FIRST, Gave, Got, Held, Released, Thanked, Wallet
+from tests.support.waiting import until
 
 KILLS = int(os.environ.get("WALLETS_KILLS", "2"))
 SEED = int(os.environ.get("WALLETS_SEED", "1"))
@@ -134,6 +135,7 @@ class Callers:
         await until(reached, f"{answers} more answers")
 
 
+@pytest.mark.verifies("P14", "repeated `kill -9` under load")
 @pytest.mark.parametrize("count", [1, 3], ids=["single", "cluster"])
 async def test_kills_neither_lose_nor_make_money(tmp_path: Path, count: int) -> None:
     random = Random(SEED)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 
 @pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
@@ -21,9 +18,3 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     name = f"reports_{server.new_schema()}"
     server.make_database(name)
     return server.url.replace("/postgres?", f"/{name}?")
-
-
-async def until(true: Callable[[], Any]) -> None:
-    async with asyncio.timeout(30):
-        while not await true():
-            await asyncio.sleep(0.02)

@@ -13,8 +13,8 @@ import pytest
 
 from actorkit import ActorSystem
 from tests.processes.ports import free_port
-from tests.projection.conftest import until
 from tests.projection.test_projections import Order
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

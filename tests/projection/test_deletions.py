@@ -9,9 +9,9 @@ from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applie
 from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import dead_letters, resolve_dead_letters
-from tests.projection.conftest import until
 from tests.projection.test_troubles import ask
 from tests.retention.kit import MovableClock, Notebook, Noted
+from tests.support.waiting import until
 
 ONE_BY_ONE = ProjectionSettings(events_max=1)
 

@@ -17,12 +17,12 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionStopped, on
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import list_projections
-from tests.projection.conftest import until
 from tests.projection.test_troubles import ask
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook, Noted, Sizes
 from tests.retention.test_gaps import Shop, chore, opened
 from tests.retention.test_model import OrderedSearch
+from tests.support.waiting import until
 
 
 class Hook(AtLeastOnce, name="history_hook", entities=[Notebook], everything=True):
@@ -94,6 +94,7 @@ def as_release_0_2_stores_it(shop):
 slow = pytest.mark.slow
 
 
+@pytest.mark.verifies("P23")
 @pytest.mark.parametrize(
     ("how", "lost", "since", "projection"),
     [
@@ -163,6 +164,7 @@ async def test_a_cursor_of_release_0_2_passes_retention_and_gains_its_evidence(s
     assert "No record was lost of those that can be compared.\nnot compared" in result.stderr
 
 
+@pytest.mark.verifies("P23")
 @slow
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_a_sink_keeps_its_place_through_two_copies_and_a_move_of_its_database(shop, engine, request):

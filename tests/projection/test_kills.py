@@ -16,8 +16,8 @@ import sqlalchemy as sa
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections
 from actorkit.projection.verifying import verify_table
-from tests.postgres import PostgresServer, running_server
 from tests.projection.node import KINDS, Kinds, Steps, Tells, Totals
+from tests.support.postgres import PostgresServer, running_server
 
 pytestmark = pytest.mark.slow
 
@@ -103,6 +103,7 @@ async def _check(journal: str, database: str, told: Path) -> None:
     assert newest == versions
 
 
+@pytest.mark.verifies("P18")
 @pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_and_database_are_killed(tmp_path: Path) -> None:
     with running_server() as server:
@@ -131,6 +132,7 @@ async def _disturb(server: PostgresServer, nodes: _Nodes) -> None:
                 await nodes.kill()
 
 
+@pytest.mark.verifies("P18")
 @pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_on_sqlite_are_killed(tmp_path: Path) -> None:
     journal, database = f"sqlite:///{tmp_path}/journal.db", f"sqlite:///{tmp_path}/tables.db"

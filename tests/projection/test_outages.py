@@ -16,10 +16,10 @@ from actorkit.projection.verifying import verify_table
 from actorkit.projection.verifying_topics import verify_topic
 from actorkit.queries.projections import dead_letters, list_projections, set_paused
 from tests.projection.broker import NOT_AUTHORIZED, NOT_ENOUGH_REPLICAS, UNKNOWN_TOPIC, Broker
-from tests.projection.conftest import until
 from tests.projection.test_guards import table
 from tests.projection.test_troubles import Box, Put
 from tests.retention.kit import MovableClock
+from tests.support.waiting import until
 
 
 class Puts(KafkaSink, topic="puts", name="outage_puts", events=[Put]): ...

@@ -15,7 +15,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, applies, comman
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.verifying import verify_table
-from tests.projection.conftest import until
+from tests.support.waiting import until
 
 
 class Ordered(Event, name="sold.ordered"):

@@ -11,10 +11,10 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem
 from actorkit.cli.main import main
 from actorkit.projection import Cause, Projection, Projections, ProjectionStopped, on
-from tests.projection.conftest import until
 from tests.projection.test_guards import cli, run, table
 from tests.projection.test_ordered import Trail, call_in_turn
 from tests.projection.test_troubles import Box, Put, ask, is_soon
+from tests.support.waiting import until
 
 
 class Inserts(Projection, name="items"):

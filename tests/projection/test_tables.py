@@ -20,7 +20,7 @@ from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import Cause, Projections, Table, key, on
 from actorkit.projection.kept import LETTER, STATE
-from tests.projection.conftest import until
+from tests.support.waiting import until
 
 
 class Reserved(Event, name="projected.reserved"):
@@ -130,6 +130,7 @@ async def test_each_event_counts_once_although_several_fill_the_table_and_are_st
             assert [row["held"] for row in await rows(reports)] == [each] * len(pools)
 
 
+@pytest.mark.verifies("P18")
 async def test_an_event_that_cannot_be_taken_holds_up_its_entity_alone(tmp_path: Path, url: str) -> None:
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system,

@@ -25,7 +25,7 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.kept import LETTER
 from actorkit.projection.verifying import verify_table
-from tests.projection.conftest import until
+from tests.support.waiting import until
 
 
 class Put(Event, name="trouble.put"):

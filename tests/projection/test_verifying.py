@@ -13,7 +13,7 @@ from actorkit.cli.main import main
 from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.kept import LETTER
 from actorkit.projection.verifying import verify_table
-from tests.projection.conftest import until
+from tests.support.waiting import until
 
 
 class Rung(Event, name="till.rung"):

@@ -54,6 +54,7 @@ def test_what_a_node_sends_does_not_grow_with_the_number_of_changes() -> None:
     assert village.sent[Updates] < 2 * 100 * 3 * 2 * 2
 
 
+@pytest.mark.verifies("P6")
 @pytest.mark.parametrize("seed", range(20))
 def test_whatever_is_lost_repeated_cut_or_fails_over_all_come_to_show_what_is_committed_and_none_ever_goes_back(
     seed: int,
@@ -150,6 +151,7 @@ def test_who_learns_of_a_node_later_than_it_was_asked_by_it_is_asked_again_at_on
     assert village.run(1.0, until=lambda: not village.differences()) < 0.1
 
 
+@pytest.mark.verifies("P6")
 @pytest.mark.parametrize("delay_s", [0.001, 0.008, 0.02, 0.05])
 def test_a_busy_shard_that_changes_hands_is_seen_however_long_messages_take(delay_s: float) -> None:
     """Its first update comes before the activation is known, and the next ones, which build on it, while it is asked
@@ -288,6 +290,7 @@ def update_of(shard: int, epoch: int) -> Update:
     return update
 
 
+@pytest.mark.verifies("P6")
 def test_what_pycrdt_cannot_use_is_counted_thrown_away_and_pulled_afresh() -> None:
     village = started(Village(8, nodes=3, shards=3))
     node, peer, _ = village.nodes

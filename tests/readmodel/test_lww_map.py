@@ -20,6 +20,7 @@ def value(key: str, stamp: int) -> str | None:
     return None if stamp % 3 == 0 else f"{key}{stamp}"
 
 
+@pytest.mark.verifies("P6")
 @given(st.lists(st.tuples(st.sampled_from(KEYS), STAMPS), max_size=40), st.randoms(use_true_random=False))
 def test_any_order_and_any_repetition_give_the_same(puts: list[tuple[str, int]], rng: object) -> None:
     straight: LwwMap[str] = LwwMap()
@@ -54,6 +55,7 @@ def test_of_two_views_of_one_event_that_of_the_newer_program_counts() -> None:
     assert old.publish("a", 6, "old again"), "a newer event counts more than a newer program"
 
 
+@pytest.mark.verifies("P6")
 def test_an_older_value_does_not_bring_back_what_was_deleted() -> None:
     values: LwwMap[int] = LwwMap()
     assert values.publish("a", 1, 1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from actorkit import PersistentActor, published
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.readmodel.stamp import stamp_of, stamped
@@ -38,6 +40,7 @@ def tables_of(*classes: type[PersistentActor[AccountState, Put]]) -> Tables:
     return tables
 
 
+@pytest.mark.verifies("P6")
 def test_of_a_value_that_does_not_fit_here_nothing_is_shown_rather_than_an_older_one() -> None:
     tables = tables_of(Letter)
     table = tables.get("letter", "text")

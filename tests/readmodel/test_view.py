@@ -15,7 +15,8 @@ from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import Account, AccountState, Broke, Put
 from tests.persistence.interleaving import pause, two
-from tests.persistence.kit import Nodes, ScriptedJournal, eventually
+from tests.persistence.kit import Nodes, ScriptedJournal
+from tests.support.waiting import spin_until
 
 
 class Hidden(PersistentActor[AccountState, Put], name="hidden-when-empty"):
@@ -64,11 +65,12 @@ async def test_a_defect_while_the_journal_is_read_ends_the_process_rather_than_t
     await system.start()
     monkeypatch.setattr(journal, "status", broken)
     system.view(Hidden.balance)
-    await eventually(lambda: bool(failures))
+    await spin_until(lambda: bool(failures))
     assert "crashed: RuntimeError('the test says so')" in str(failures[0])
     await system.stop()
 
 
+@pytest.mark.verifies("P6")
 async def test_a_view_is_rebuilt_from_the_journal_at_the_start(nodes: Nodes) -> None:
     journal = nodes.journal()
     async with nodes.running(journal) as system:
@@ -78,7 +80,7 @@ async def test_a_view_is_rebuilt_from_the_journal_at_the_start(nodes: Nodes) -> 
     view = system.view(Hidden.balance)
     described = system.view(Hidden.described)
     assert system.ready is not None
-    await eventually(lambda: system.ready is None)
+    await spin_until(lambda: system.ready is None)
     assert {id: entry.value for id, entry in view.items().items()} == {f"a{n}": n for n in range(1, 30)}
     assert described.get("a7") == ("a7 has 7 at 1", 1)
     assert len(described) == 30
@@ -130,6 +132,7 @@ async def test_what_comes_at_the_last_moment_is_no_timeout() -> None:
     await waiting
 
 
+@pytest.mark.verifies("P6")
 async def test_what_is_published_while_the_view_is_rebuilt_wins(nodes: Nodes) -> None:
     journal = nodes.journal()
     async with nodes.running(journal) as system:
@@ -142,7 +145,7 @@ async def test_what_is_published_while_the_view_is_rebuilt_wins(nodes: Nodes) ->
     assert await system.get(Account, "a").put(1) == 2
     assert view.get("a") == (2, 2)
     slow.reads_gate.set()
-    await eventually(lambda: system.ready is None)
+    await spin_until(lambda: system.ready is None)
     assert view.get("a") == (2, 2)
 
 
@@ -176,7 +179,7 @@ async def test_asking_for_an_id_does_not_make_it_one_that_the_view_shows(nodes: 
     await system.stop()
     restarted = await nodes.start(ScriptedJournal(journal.inner))
     view = restarted.view(Account.total)
-    await eventually(lambda: restarted.ready is None)
+    await spin_until(lambda: restarted.ready is None)
     assert dict(view.items()) == {"real": (1, 1)}
     assert len(view._values._stamps) == 1
 
@@ -199,7 +202,7 @@ async def test_an_actor_whose_constructor_fails_does_not_keep_the_read_model_fro
     Moody.fails = 1
     system = await nodes.start(ScriptedJournal(journal.inner))
     view = system.view(Moody.balance)
-    await eventually(lambda: system.ready is None)
+    await spin_until(lambda: system.ready is None)
     assert len(view) == 1, "the other one"
 
 
@@ -216,7 +219,7 @@ async def test_all_views_of_classes_named_at_the_start_are_rebuilt_by_one_readin
 
     reader.streams = streams  # type: ignore[attr-defined]
     async with ActorSystem(reader, clock=nodes.clock, entities=[Hidden]) as system:
-        await eventually(lambda: system.ready is None)
+        await spin_until(lambda: system.ready is None)
         assert system.view(Hidden.balance).get("a") == (5, 1)
         assert system.view(Hidden.described).get("a") == ("a has 5 at 1", 1)
         assert system.ready is None
@@ -238,7 +241,7 @@ async def test_what_others_wrote_before_a_take_over_is_read_again(nodes: Nodes) 
     first, second, _ = await two(nodes)
     await first.get(Account, "a").put(1)
     view = first.view(Account.total)
-    await eventually(lambda: first.ready is None)
+    await spin_until(lambda: first.ready is None)
     assert view.items()["a"].value == 1
     await pause(nodes, first)
     await second.get(Account, "a").put(2)
@@ -246,5 +249,5 @@ async def test_what_others_wrote_before_a_take_over_is_read_again(nodes: Nodes) 
     await second.stop()
     # Nobody asks for the entities themselves: owning their shards is what counts.
     await first.served()
-    await eventually(lambda: first.ready is None)
+    await spin_until(lambda: first.ready is None)
     assert {id: entry.value for id, entry in view.items().items()} == {"a": 3, "b": 5}

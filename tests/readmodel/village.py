@@ -17,7 +17,7 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.stamp import sequence_of, stamp_in, stamp_of, stamped
 from actorkit.readmodel.tables import ReadModelCounters
 from actorkit.testing.simulation.randomness import SeededRandomness
-from tests.virtual_time import VirtualTime
+from tests.support.virtual_time import VirtualTime
 
 __all__ = ["GENERATION", "Node", "Village"]
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -87,13 +86,6 @@ async def started(*nodes: SocketNode) -> AsyncGenerator[None]:
     finally:
         for node in nodes:
             await node.remoting.stop()
-
-
-async def until(condition: Callable[[], Any], *, within_s: float = 10.0) -> None:
-    """Waits for something that is to happen; the limit is for defects."""
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 @asynccontextmanager

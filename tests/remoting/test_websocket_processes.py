@@ -13,7 +13,8 @@ import pytest
 
 from actorkit.remoting import Connected, Disconnected, RemotingSettings
 from tests.remoting.nodes import Note
-from tests.remoting.sockets import SocketNode, started, until
+from tests.remoting.sockets import SocketNode, started
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,8 @@ from actorkit.testing.simulation import stream
 from actorkit.wire import Codec, FrameKind, Sealer
 from actorkit.wire.frames import handshake_frame
 from tests.remoting.nodes import SECRET, Note
-from tests.remoting.sockets import SocketNode, knocking, started, until
+from tests.remoting.sockets import SocketNode, knocking, started
+from tests.support.waiting import until
 
 IMPATIENT = RemotingSettings(handshake_timeout_s=1.0)
 

@@ -15,7 +15,8 @@ from actorkit.remoting.handshake import Hello, encode
 from actorkit.wire import FrameKind, Sealer
 from actorkit.wire.frames import handshake_frame
 from tests.remoting.nodes import SECRET, Note
-from tests.remoting.sockets import SocketNode, free_port, knocking, started, until
+from tests.remoting.sockets import SocketNode, free_port, knocking, started
+from tests.support.waiting import until
 
 QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
 

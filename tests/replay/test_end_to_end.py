@@ -163,6 +163,9 @@ def assert_all_as_recomputed(driver: Driver, stream: list[Command], report: Kill
     assert len(set(reserved)) == len(reserved)
 
 
+@pytest.mark.verifies(
+    "P3", "P11", "a crash at any moment", "a restart under the same name", "repeated `kill -9` under load"
+)
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_node_that_is_killed_on_the_way_has_every_acknowledged_command_once(tmp_path: Path) -> None:
     stream, expected = some_bookings()
@@ -183,6 +186,7 @@ async def test_a_node_that_is_killed_on_the_way_has_every_acknowledged_command_o
     assert_all_as_recomputed(driver, stream, report)
 
 
+@pytest.mark.verifies("P3", "repeated `kill -9` under load")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
 async def test_a_cluster_whose_nodes_are_killed_on_the_way_has_every_acknowledged_command_once(tmp_path: Path) -> None:
     stream, expected = some_bookings()

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import asyncpg
 
-from tests.postgres import PostgresServer
-from tests.replication.kit import until
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 
 async def sql(server: PostgresServer, *statements: str):

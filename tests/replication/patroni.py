@@ -21,10 +21,10 @@ from pathlib import Path
 import aiohttp
 import psutil
 
-from tests.postgres import programs_for
 from tests.processes.ports import free_port
-from tests.programs import directory_of
 from tests.replication.kit import USER
+from tests.support.postgres import programs_for
+from tests.support.programs import directory_of
 
 PROJECT = Path(__file__).parents[2]
 DEPLOY = PROJECT / "deploy" / "patroni"
@@ -35,7 +35,7 @@ def python_for_patroni(directory):
     with suppress(PermissionError, subprocess.CalledProcessError):
         subprocess.run([sys.executable, "-c", "import patroni"], user=USER, cwd="/", check=True, capture_output=True)
         return sys.executable
-    subprocess.run([sys.executable, "-m", "tests.programs", "python", directory / "python"], check=True)
+    subprocess.run([sys.executable, "-m", "tests.support.programs", "python", directory / "python"], check=True)
     python = directory / "python" / "bin" / "python"
     install = ["--python", python, "install", "--quiet", "--constraint", PROJECT / "requirements.lock"]
     subprocess.run([sys.executable, "-m", "pip", *install, "patroni[etcd3,psycopg3]"], check=True)
@@ -99,7 +99,7 @@ class Cluster:
         self.password = secrets.token_hex(8)
         etcd = directory_of("etcd") / "bin" / "etcd"
         if not etcd.exists():
-            subprocess.run([sys.executable, "-m", "tests.programs", "etcd", directory_of("etcd")], check=True)
+            subprocess.run([sys.executable, "-m", "tests.support.programs", "etcd", directory_of("etcd")], check=True)
         directory.chmod(0o755)
         # Copies, because USER may be unable to read the project's directory.
         shutil.copy(etcd, directory)

@@ -11,8 +11,9 @@ from random import Random
 import asyncpg
 import pytest
 
-from tests.replication.kit import cli, until
+from tests.replication.kit import cli
 from tests.replication.patroni import running_cluster
+from tests.support.waiting import until
 from tests.wallet.nodes import node
 
 WALLETS = [f"w{number}" for number in range(10)]

@@ -18,8 +18,9 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.operations.metrics import NodeMetrics
 from actorkit.testing.contract.journal import take_shards
 from examples.wallet.domain import Wallet
-from tests.replication.kit import cli, until
+from tests.replication.kit import cli
 from tests.replication.pair import sql
+from tests.support.waiting import until
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 WRITES = {

@@ -18,8 +18,9 @@ import pytest
 
 from actorkit import ActorSystem
 from examples.wallet.domain import Wallet
-from tests.postgres import programs_for
-from tests.replication.kit import USER, cli, until
+from tests.replication.kit import USER, cli
+from tests.support.postgres import programs_for
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

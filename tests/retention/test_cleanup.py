@@ -183,6 +183,7 @@ async def test_no_table_grows_when_nothing_lives(database):
     assert left == {"record": 1, "stream": 1, "origin": 1, "gap": 2, "snapshot": 0, "run": 0}
 
 
+@pytest.mark.verifies("P21")
 @pytest.mark.asyncio
 async def test_a_deleted_entity_is_in_no_listing_until_it_is_used_again(journal):
     async def listed(store):
@@ -347,6 +348,7 @@ async def test_outcomes_stay_in_a_journal_that_an_old_release_can_still_open(jou
         assert await system.store.count_keys("cleanup.draft/d", since_us=0) == 1
 
 
+@pytest.mark.verifies("P21")
 @pytest.mark.asyncio
 async def test_deleted_entities_need_no_archive(database, tmp_path):
     clock, cold = MovableClock(), tmp_path / "cold"

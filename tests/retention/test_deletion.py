@@ -26,9 +26,9 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Cause, Projection, Projections, Table, key, on
 from actorkit.projection.verifying import verify_table
 from actorkit.testing import given
-from tests.projection.conftest import until
 from tests.projection.test_troubles import ask
 from tests.retention.kit import Notebook, Noted, Notes, Sizes, faults_of
+from tests.support.waiting import until
 
 OFTEN = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2, recovery_page_events=10))
 
@@ -119,6 +119,7 @@ async def test_a_deleted_entity_leaves_nothing_but_its_events_and_can_be_used_ag
         assert await faults_of(journal) == []
 
 
+@pytest.mark.verifies("P21")
 async def test_a_late_retry_does_not_bring_the_entity_back(actor_system):
     system = await actor_system(Notebook)
     assert await system.get(Notebook, "n").note.options(idempotency_key="k")("secret") == 1

@@ -30,11 +30,11 @@ from actorkit.persistence.recovery import recover
 from actorkit.projection import Projections
 from actorkit.testing.checkers import read_contents
 from actorkit.workflow import retention, trimming
-from tests.projection.conftest import until
 from tests.projection.test_troubles import ask
 from tests.retention.kit import Notebook, Sizes, faults_of
 from tests.retention.site import Site
 from tests.retention.test_deletion import Search, reminders_of
+from tests.support.waiting import until
 
 # Time passes in multiples of ten hours, so that the test's own duration never decides.
 KEYS_HOURS, KEEP_HOURS = 26, 45

@@ -23,9 +23,10 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
 from tests.compatibility.test_features import OLD_NODE, old
-from tests.replication.kit import cli, until
+from tests.replication.kit import cli
 from tests.retention.kit import MovableClock, Notebook, faults_of
 from tests.retention.test_cleanup import database, later, node, now  # noqa: F401 - a fixture
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -100,6 +100,7 @@ async def after(actor_system, work, days=0):
     return system.store
 
 
+@pytest.mark.verifies("P23")
 @pytest.mark.parametrize("flow", [plain, order])
 async def test_a_lost_run_repeats_its_keys_and_ids_whatever_else_is_removed_meanwhile(actor_system, flow):
     async def repeated(system):
@@ -112,6 +113,7 @@ async def test_a_lost_run_repeats_its_keys_and_ids_whatever_else_is_removed_mean
     assert first == second
 
 
+@pytest.mark.verifies("P23")
 async def test_each_use_of_an_id_has_keys_of_its_own_which_survive_a_restore(actor_system):
     async def work(system):
         results = []
@@ -294,6 +296,7 @@ async def test_a_resume_token_from_before_a_restore_gets_the_parts_that_replaced
 
 
 class TestOnDisk:
+    @pytest.mark.verifies("P23")
     @pytest.mark.parametrize("journal", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
     async def test_a_copy_gives_the_keys_and_ids_of_the_original(self, journal, tmp_path):
         clock, original = MovableClock(), SqliteJournal(tmp_path / "original.db")

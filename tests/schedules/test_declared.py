@@ -64,6 +64,7 @@ async def test_a_pause_outlasts_restarts_and_releases(actor_system):
     assert log == []
 
 
+@pytest.mark.verifies("P19")
 @pytest.mark.parametrize(
     ("expression", "expected"),
     [(None, []), ("0 * * * *", ["01:00", "02:00"]), ("30 * * * *", ["01:30"]), ("2 * * * *", ["01:02", "02:02"])],

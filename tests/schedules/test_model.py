@@ -13,7 +13,7 @@ from actorkit import Cron, Event, PersistentActor, Run, Schedule, State, applies
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import faults
 from tests.schedules.test_schedule import after_midnight, now
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 from tests.workflow.kit import restarted
 
 
@@ -113,6 +113,7 @@ def check_model(plan, operations):
     systems.run(compare(systems, plan, operations))
 
 
+@pytest.mark.verifies("P19")
 @pytest.mark.parametrize("examples", [10, pytest.param(500, marks=pytest.mark.long)])
 def test_the_runs_are_those_of_the_model(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS, OPERATIONS)(check_model))()
@@ -177,6 +178,7 @@ async def under_faults(clusters):
         assert all(b - a == 2 if name == "queue" else b > a for a, b in pairwise(ticks))
 
 
+@pytest.mark.verifies("P19")
 @pytest.mark.parametrize(
     "seed", [*slow_after(0, range(6)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
 )

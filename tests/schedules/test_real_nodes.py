@@ -20,6 +20,7 @@ from actorkit.schedules import read_schedule
 from tests.cli.processes import ACTORKIT, PROJECT, started
 from tests.compatibility.history import unpack_release
 from tests.schedules.old_node import sched_shared
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -44,13 +45,6 @@ def url(request, tmp_path):
         return f"sqlite:///{tmp_path}/journal.db"
     server = request.getfixturevalue("postgres")
     return f"{server.url}&schema={server.new_schema()}"
-
-
-async def until(condition):
-    async with asyncio.timeout(120):
-        while not (found := await condition()):
-            await asyncio.sleep(0.05)
-    return found
 
 
 async def cli(url, command, *arguments, status=0):
@@ -110,6 +104,7 @@ async def has_ticks_after(store, time):
     return [each for each in await tick_times(store) if each > time]
 
 
+@pytest.mark.verifies("P19")
 @pytest.mark.slow
 async def test_ticks_and_permits_survive_kill_9(url, tmp_path):
     node = [*ACTORKIT, "node", __name__, "--journal", url, "--shards", "4", "--log-level", "error"]

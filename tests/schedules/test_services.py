@@ -124,6 +124,7 @@ async def compare(clusters, deploys):
 VERSIONS = st.none() | st.dictionaries(st.sampled_from("abc"), st.sampled_from([1, 1, 2]))
 
 
+@pytest.mark.verifies("P19")
 @pytest.mark.parametrize(
     "examples", [pytest.param(3, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.long)]
 )

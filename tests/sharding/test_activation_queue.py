@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -73,6 +74,7 @@ def test_shards_take_turns_however_many_wait_in_each() -> None:
     assert "single" in taken(waiting, 2)
 
 
+@pytest.mark.verifies("P11")
 def test_a_fresh_call_waits_for_two_rounds_of_the_shards_at_most() -> None:
     calls, waiting, shards = Calls(), queue(), 20
     for shard in range(shards):
@@ -115,6 +117,7 @@ def test_entities_of_which_all_calls_have_ended_are_passed_over() -> None:
     assert not waiting
 
 
+@pytest.mark.verifies("P9")
 def test_what_waits_is_bounded_and_the_one_with_the_longest_wait_makes_way() -> None:
     calls, waiting = Calls(), queue(calls_max=5, entity_calls_max=2)
     for number in range(5):
@@ -125,6 +128,7 @@ def test_what_waits_is_bounded_and_the_one_with_the_longest_wait_makes_way() -> 
     assert waiting.add(SHARDS[0], third) == [third]
 
 
+@pytest.mark.verifies("P9")
 def test_whose_turn_will_not_come_in_time_is_told_and_the_others_are_not() -> None:
     """The rate is 100 a second. Of 1,000 that have 5 s left half can be served; both ends are."""
     calls, waiting = Calls(), queue()

@@ -19,7 +19,7 @@ from actorkit.persistence.stamps import Stamps
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from tests.persistence.actors import Account
-from tests.persistence.kit import eventually
+from tests.support.waiting import spin_until
 
 SHARDS = 4
 HANDLERS = entity_type_of(Account).handlers
@@ -137,7 +137,7 @@ async def test_a_reply_that_crashes_does_not_hold_up_the_next(monkeypatch) -> No
     for number in range(2):
         wire.call(msgspec.structs.replace(CALL, number=number))
         wire.region.entered[number].reply(1)
-    await eventually(wire.replies)
+    await spin_until(wire.replies)
     assert [reply.number for reply in wire.replies()] == [1]
     assert [type(each["exception"]) for each in reported] == [ZeroDivisionError]
 

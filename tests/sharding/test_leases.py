@@ -22,7 +22,8 @@ from actorkit.sharding.messages import ShardReleased, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from tests.persistence.actors import Account
-from tests.persistence.kit import Nodes, eventually, turns
+from tests.persistence.kit import Nodes, turns
+from tests.support.waiting import spin_until
 
 SETTINGS = ShardingSettings()
 SHARDS = 8
@@ -135,7 +136,7 @@ class Process:
 
     async def own(self, *numbers: int) -> list[Shard]:
         shards = [self.want(number) for number in numbers]
-        await eventually(lambda: all(shard.ready for shard in shards))
+        await spin_until(lambda: all(shard.ready for shard in shards))
         return shards
 
     def wait_for(self, shard: Shard, told: list[bool]) -> None:
@@ -173,6 +174,7 @@ async def process() -> AsyncIterator[Process]:
 # ----------------------------------------------------------------------------------------------------------- acquiring
 
 
+@pytest.mark.verifies("P1")
 async def test_an_acquisition_that_is_answered_after_it_was_given_up_is_not_assumed(process: Process) -> None:
     """The store carries it out at once and answers late: the epoch is raised, and nobody here writes under it."""
     process.store.delays.append((0.0, 10.0))
@@ -180,7 +182,7 @@ async def test_an_acquisition_that_is_answered_after_it_was_given_up_is_not_assu
     await asyncio.sleep(SETTINGS.acquire_timeout_s - 0.1)
     assert not shard.ready
     assert await process.epoch() == 1
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert shard.epoch == await process.epoch() == 2
     await asyncio.sleep(20)
     assert (shard.epoch, shard.ready, process.lost) == (2, True, []), "the late answer has changed nothing"
@@ -188,16 +190,17 @@ async def test_an_acquisition_that_is_answered_after_it_was_given_up_is_not_assu
     assert isinstance(await process.append(shard, 2), Appended)
 
 
+@pytest.mark.verifies("P1")
 async def test_an_acquisition_that_is_carried_out_after_a_later_one_only_costs_another(process: Process) -> None:
     process.store.delays.append((10.0, 0.0))
     shard = process.want()
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert shard.epoch == await process.epoch() == 1
     await asyncio.sleep(10)
     assert await process.epoch() == 2
     assert isinstance(await process.append(shard, 1), Fenced)
     shard.raise_epoch(1)
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert shard.epoch == 3
     assert shard.tenure == 3, "memory from before does not count"
     assert isinstance(await process.append(shard, 3), Appended)
@@ -209,7 +212,7 @@ async def test_a_store_that_fails_is_asked_with_growing_pauses(process: Process)
     await asyncio.sleep(20)
     assert 10 < len(process.store.asked) <= 25
     process.store.fails = False
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
 
 
 async def test_shards_of_others_are_asked_for_at_one_pace_however_many_are_wanted(process: Process) -> None:
@@ -238,7 +241,7 @@ async def test_whoever_has_the_shards_is_named_once_and_then_rarely(process: Pro
         await asyncio.sleep(100)
         assert len([line for line in lines if line["event"] == "leases.waiting"]) == 3
     await process.store.inner.depart("another one")
-    await eventually(lambda: not process.leases.waits_for_shards)
+    await spin_until(lambda: not process.leases.waits_for_shards)
 
 
 async def test_a_node_that_is_no_member_yet_acquires_nothing_until_it_is_one(process: Process) -> None:
@@ -248,7 +251,7 @@ async def test_a_node_that_is_no_member_yet_acquires_nothing_until_it_is_one(pro
     assert process.store.asked == []
     process.owner = member
     process.leases.confirmed()
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
 
 
 async def test_what_was_acquired_for_a_life_that_has_ended_is_acquired_again_for_the_next(process: Process) -> None:
@@ -260,7 +263,7 @@ async def test_what_was_acquired_for_a_life_that_has_ended_is_acquired_again_for
     process.leases.excluded()
     await process.join(process.owner)
     process.leases.confirmed()
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert shard.epoch == await process.epoch() == 2
     assert await process.owners(1) == {"its next life"}
 
@@ -298,6 +301,7 @@ async def test_a_shard_that_was_given_up_for_this_node_is_asked_for_at_once(proc
     assert shard.ready
 
 
+@pytest.mark.verifies("an unreachable journal")
 async def test_calls_end_in_time_and_are_served_again_although_acquiring_hangs(nodes: Nodes) -> None:
     journal = nodes.journal()
     acquire, hung = journal.acquire, asyncio.Event()
@@ -357,7 +361,7 @@ async def test_nothing_in_memory_counts_once_the_node_was_excluded(process: Proc
     process.leases.excluded()
     assert told == [False, False]
     assert evicted == [[1, 2]] * 2, "their entities have ended before they hear of it"
-    await eventually(lambda: all(shard.ready for shard in shards))
+    await spin_until(lambda: all(shard.ready for shard in shards))
     assert [shard.tenure for shard in shards] == [2, 2]
 
 

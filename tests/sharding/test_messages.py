@@ -160,6 +160,7 @@ def test_explanations_are_cut_and_never_keep_an_error_from_travelling() -> None:
     msgspec.msgpack.encode(failure)
 
 
+@pytest.mark.verifies("P13")
 @pytest.mark.parametrize(
     "forged",
     [

@@ -21,7 +21,8 @@ from actorkit.errors import (
 from actorkit.ids import shard_of
 from actorkit.persistence.calls import Call
 from tests.persistence.actors import Account, AccountState, Put
-from tests.persistence.kit import Nodes, eventually, take_over, turns
+from tests.persistence.kit import Nodes, take_over, turns
+from tests.support.waiting import spin_until
 
 
 class Fragile(PersistentActor[AccountState, Put], name="fragile"):
@@ -131,7 +132,7 @@ async def test_entities_in_memory_are_bounded_at_twice_the_limit_and_the_rest_is
     await system.served()
     journal.hold()
     calls = [later(system.get(Account, f"a{number}").put(1)) for number in range(500)]
-    await eventually(lambda: sum(call.done() for call in calls) == 100)
+    await spin_until(lambda: sum(call.done() for call in calls) == 100)
     assert system.region.entities == 400
     journal.let_go()
     results = await asyncio.gather(*calls)
@@ -160,7 +161,7 @@ async def test_entities_leave_by_themselves_when_there_were_too_many(nodes: Node
 async def test_entities_may_leave_as_soon_as_they_are_idle(nodes: Nodes) -> None:
     system = await nodes.start(passivate_after_s=0)
     assert await system.get(Account, "a").put(1) == 1
-    await eventually(lambda: not system.region.entities)
+    await spin_until(lambda: not system.region.entities)
     assert await system.get(Account, "a").put(1) == 2
 
 
@@ -169,7 +170,7 @@ async def test_busy_entities_do_not_hide_the_idle_ones_behind_them(nodes: Nodes)
     system = await nodes.start(journal, entities_max=300, deadline_default_s=1000, append_timeout_s=1000)
     journal.hold()
     busy = [later(system.get(Account, f"busy{number}").put(1)) for number in range(200)]
-    await eventually(lambda: len(Account.runs) == 200)
+    await spin_until(lambda: len(Account.runs) == 200)
     for number in range(250):
         await system.get(Account, f"a{number}").balance()
     assert system.region.entities <= 301
@@ -211,9 +212,9 @@ async def test_calls_of_other_nodes_go_on_only_where_nobody_else_has_owned_the_s
         region.begin(call)
     if others:
         await take_over(journal.inner, 0)
-    await eventually(lambda: back or calls[-1].future.done())
+    await spin_until(lambda: back or calls[-1].future.done())
     assert back == (calls if others else [])
-    await eventually(lambda: shard.ready)
+    await spin_until(lambda: shard.ready)
     assert await system.get(Account, "a").notes() == (["0"] if others else ["0", "1", "2", "3"])
 
 
@@ -254,7 +255,7 @@ async def test_a_call_in_progress_ends_while_its_node_stops_and_no_other_begins(
     journal.hold()
     account = system.get(Account, "a")
     call = later(account.put(1))
-    await eventually(lambda: journal.held)
+    await spin_until(lambda: journal.held)
     stop = asyncio.create_task(system.stop())
     await asyncio.sleep(0.1)
     assert isinstance(await outcome(account.put(100)), Unavailable)
@@ -283,7 +284,7 @@ async def test_what_has_no_answer_when_the_drain_is_over_ends_with_what_is_known
     await system.get(Account, "a").put(1)
     journal.hold()
     call = later(system.get(Account, "a").put.options(deadline_s=60)(1))
-    await eventually(lambda: journal.held == 2)
+    await spin_until(lambda: journal.held == 2)
     begun_s = asyncio.get_running_loop().time()
     stop = asyncio.create_task(system.stop())
     assert isinstance(await call, OutcomeUnknown)
@@ -296,7 +297,7 @@ async def test_the_cache_of_shards_is_bounded_and_each_call_reaches_its_own(node
     monkeypatch.setattr("actorkit.sharding.region._CACHED_SHARDS_MAX", 3)
     journal = nodes.journal()
     system = await nodes.start(journal, shards=4)
-    await eventually(lambda: len(system.region.served_shards) == 4)
+    await spin_until(lambda: len(system.region.served_shards) == 4)
     for shard in system.region.shards:
         # Until it is acquired again, its calls are routed as those to another node are.
         shard.raise_epoch(shard.epoch)

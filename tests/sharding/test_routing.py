@@ -6,6 +6,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.sharding.routing import TICK_S, Routing, Shed
@@ -255,6 +256,7 @@ def test_calls_are_delivered_where_the_shard_is_owned_here() -> None:
     assert bench.count == 0
 
 
+@pytest.mark.verifies("P8")
 def test_what_had_no_answer_here_goes_elsewhere_before_what_came_later() -> None:
     bench = Bench()
     bench.acquired(1)

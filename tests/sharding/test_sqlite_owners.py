@@ -12,7 +12,8 @@ from actorkit._util.clock import SystemClock
 from actorkit.errors import NamespaceMismatch
 from actorkit.journal.sqlite import SqliteJournal
 from tests.persistence.actors import Account, Broke
-from tests.persistence.kit import Nodes, eventually
+from tests.persistence.kit import Nodes
+from tests.support.waiting import spin_until
 
 
 async def system(nodes: Nodes, file: Path, **changes: object) -> ActorSystem:
@@ -34,7 +35,7 @@ async def test_a_system_that_was_taken_for_gone_forgets_and_joins_again(nodes: N
     assert (await put, await balance) == (7, 7)
     assert await account.put.options(idempotency_key="k")(1) == 1
     assert await second.get(Account, "a").balance() == 7
-    await eventually(lambda: first.clustering.cluster.owner not in ("", former))
+    await spin_until(lambda: first.clustering.cluster.owner not in ("", former))
     await second.stop()
     assert await account.balance() == 7
 

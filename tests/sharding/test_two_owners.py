@@ -13,7 +13,8 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Fenced
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import pause
-from tests.persistence.kit import Nodes, ScriptedJournal, eventually, turns
+from tests.persistence.kit import Nodes, ScriptedJournal, turns
+from tests.support.waiting import spin_until
 
 
 async def two(nodes: Nodes, **changes: Any) -> tuple[Any, Any, ScriptedJournal, ScriptedJournal]:
@@ -31,6 +32,7 @@ def shard(id: str) -> int:
     return shard_of(f"account/{id}", 4)
 
 
+@pytest.mark.verifies("two processes believe that they own a shard")
 async def test_a_second_system_that_does_not_reach_the_first_owns_nothing_and_says_why(nodes: Nodes) -> None:
     first, second, *_ = await two(nodes)
     assert await first.get(Account, "a").put(1) == 1
@@ -64,6 +66,7 @@ async def test_a_graceful_stop_frees_the_shards_at_once(nodes: Nodes) -> None:
     assert asyncio.get_running_loop().time() - begun_s < 1
 
 
+@pytest.mark.verifies("P11")
 async def test_after_the_lease_has_run_out_the_second_takes_over_under_a_higher_epoch(nodes: Nodes) -> None:
     first, second, *_ = await two(nodes)
     assert await first.get(Account, "a").put(1) == 1
@@ -75,6 +78,7 @@ async def test_after_the_lease_has_run_out_the_second_takes_over_under_a_higher_
     assert after.owner == str(second.node)
 
 
+@pytest.mark.verifies("P1", "two processes believe that they own a shard")
 async def test_the_first_ones_appends_are_fenced_and_its_command_runs_at_the_second(nodes: Nodes) -> None:
     first, second, first_journal, _ = await two(nodes)
     assert await first.get(Account, "a").put(1) == 1
@@ -82,7 +86,7 @@ async def test_the_first_ones_appends_are_fenced_and_its_command_runs_at_the_sec
     first_journal.leases_fail = JournalUnavailable("it has not asked yet")
     assert await second.get(Account, "a").put(2) == 3
     stale = asyncio.ensure_future(first.get(Account, "a").put(4))
-    await eventually(lambda: len(first_journal.appends) == 2)
+    await spin_until(lambda: len(first_journal.appends) == 2)
     first_journal.leases_fail = None
     [result] = await first_journal.inner.append(first_journal.appends[1])
     assert isinstance(result, Fenced)
@@ -92,6 +96,7 @@ async def test_the_first_ones_appends_are_fenced_and_its_command_runs_at_the_sec
     assert await stale == 7, "it saw what the second had written"
 
 
+@pytest.mark.verifies("P5", "a pause longer than the lease")
 @pytest.mark.parametrize("what", ["query", "refusal", "no-op", "repeated key"])
 async def test_the_first_gives_no_answer_from_memory_without_confirmation(nodes: Nodes, what: str) -> None:
     first, second, *_ = await two(nodes)
@@ -121,6 +126,7 @@ async def test_the_first_gives_no_answer_from_memory_without_confirmation(nodes:
         assert await answer == {"query": 3, "no-op": 3, "repeated key": 1}[what]
 
 
+@pytest.mark.verifies("a pause longer than the lease")
 async def test_after_a_pause_without_a_take_over_answers_are_confirmed_by_the_store(nodes: Nodes) -> None:
     first, _, journal, _ = await two(nodes)
     account = first.get(Account, "a")
@@ -132,6 +138,7 @@ async def test_after_a_pause_without_a_take_over_answers_are_confirmed_by_the_st
     assert len(journal.appends) == 1
 
 
+@pytest.mark.verifies("P5")
 async def test_answers_are_not_given_while_the_store_cannot_confirm_them(nodes: Nodes) -> None:
     journal = nodes.journal()
     account = (await nodes.start(journal)).get(Account, "a")
@@ -153,11 +160,12 @@ async def test_memory_of_a_lost_shard_is_dropped(nodes: Nodes) -> None:
     assert first.region.entities == 1
     await pause(nodes, first)
     assert await second.get(Account, "a").put(2) == 3
-    await eventually(lambda: first.region.entities == 0)
+    await spin_until(lambda: first.region.entities == 0)
     await second.stop()
     assert await first.get(Account, "a").balance() == 3
 
 
+@pytest.mark.verifies("P5")
 async def test_a_confirmation_of_a_later_epoch_does_not_cover_an_older_answer(nodes: Nodes) -> None:
     """Paused, overtaken, and the owner again before the store could be asked."""
     first, second, journal, _ = await two(nodes)
@@ -173,6 +181,7 @@ async def test_a_confirmation_of_a_later_epoch_does_not_cover_an_older_answer(no
     assert await stale == 3
 
 
+@pytest.mark.verifies("P8")
 async def test_calls_that_move_to_another_owner_keep_their_order(nodes: Nodes) -> None:
     """P4: some were running, some waited in the mailbox, some came later; all run where the shard is, in order."""
     first, second, first_journal, _ = await two(nodes)
@@ -192,6 +201,7 @@ async def test_calls_that_move_to_another_owner_keep_their_order(nodes: Nodes) -
     assert await account.notes() == ["0", "second", *(f"n{number}" for number in range(310))]
 
 
+@pytest.mark.verifies("P4")
 async def test_queries_and_commands_of_one_sender_keep_their_order_over_a_take_over(nodes: Nodes) -> None:
     first, second, *_ = await two(nodes)
     account = first.get(Account, "a")
@@ -204,6 +214,7 @@ async def test_queries_and_commands_of_one_sender_keep_their_order_over_a_take_o
     assert await asyncio.gather(*calls) == [11, 111, 111, 112]
 
 
+@pytest.mark.verifies("P1")
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_owner_changes_to_and_fro_and_nothing_is_lost_or_doubled(nodes: Nodes, seed: int) -> None:
 
@@ -266,6 +277,6 @@ async def test_memory_is_dropped_when_the_store_may_have_gone_back(nodes: Nodes)
     await account.put(3)
     journal.generation = journal.inner.generation + 1
     member = system.members[0].node
-    await eventually(lambda: system.members[0].node != member)
+    await spin_until(lambda: system.members[0].node != member)
     assert await account.balance() == 3
     assert system.counters.recoveries > 1

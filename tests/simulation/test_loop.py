@@ -19,7 +19,7 @@ def loop() -> Iterator[SimulatedLoop]:
     assert loop.unhandled == []
 
 
-async def until(loop: SimulatedLoop, true_s: float) -> None:
+async def sleep_until(loop: SimulatedLoop, true_s: float) -> None:
     await asyncio.sleep(true_s - loop.now_s)
 
 
@@ -201,11 +201,11 @@ def test_a_paused_process_finds_everything_in_order_when_it_goes_on(loop: Simula
         loop.pause(process)
         loop.pause(process)
         loop.call_in(process, 1.0, note, "sent")
-        await until(loop, 5)
+        await sleep_until(loop, 5)
         loop.resume(process)
-        await until(loop, 6)
+        await sleep_until(loop, 6)
         loop.resume(process)
-        await until(loop, 10)
+        await sleep_until(loop, 10)
 
     loop.run_until_complete(main())
     assert ran == [("after 1", 6.0), ("sent", 6.0), ("after 2", 6.0), ("after 3", 6.0), ("after 9", 9.0)]

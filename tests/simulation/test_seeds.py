@@ -12,7 +12,7 @@ import pytest
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.trial import Case, Finding, Trial
 from tests.simulation.trials import CAPACITY, Load
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 
 PROJECT = Path(__file__).parent.parent.parent
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.json"))
@@ -30,6 +30,7 @@ def assert_nothing_found(seeds: range) -> None:
         assert not found, "\n".join([*map(str, found), f"repeat with: {CAPACITY.repeat(seed)}"])
 
 
+@pytest.mark.verifies("P3")
 @pytest.mark.parametrize("number", slow_after(2, range(TESTS)))
 def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))

@@ -27,6 +27,7 @@ def test_the_docs_name_every_switch() -> None:
     assert rows == [(switch.name, switch.turns_off) for switch in SWITCHES]
 
 
+@pytest.mark.verifies("P8")
 @by_name
 @pytest.mark.slow
 def test_without_a_protection_its_violation_is_found(switch: Switch, sim_seed: int) -> None:

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 from actorkit import logs
 from actorkit.cli.main import main
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 _FIXED_SIZE = "member", "lease"
 """These tables have a row for each running node and each shard."""

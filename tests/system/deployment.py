@@ -21,7 +21,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workflow.settings import WorkflowSettings
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 from tests.system import application as app
 from tests.system.databases import Postgres, Sqlite
 from tests.system.outside import Outside, SkippingClock

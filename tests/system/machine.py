@@ -18,7 +18,7 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 
 import actorkit
 from actorkit import logs
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 from tests.system.deployment import Deployment
 from tests.system.model import Model
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.postgres import PostgresServer, running_server
+from tests.support.postgres import PostgresServer, running_server
 from tests.system import operations  # noqa: F401 - declares the operations and the checks
 from tests.system.machine import state_machine
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
+from tests.support.tiers import slow_after
 from tests.system import operations as op
 from tests.system.machine import OPERATIONS, Step, run_sequence
-from tests.tiers import slow_after
 
 pytestmark = pytest.mark.timeout(600)
 

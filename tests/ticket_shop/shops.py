@@ -36,7 +36,7 @@ class Shop:
     async def cancel(self, id: str) -> int:
         return (await self.client.post(f"/orders/{id}/cancel")).status_code
 
-    async def until(self, id: str, holds: Callable[[Any], object]) -> Any:
+    async def order_when(self, id: str, holds: Callable[[Any], object]) -> Any:
         """The order as it is listed, once that holds of it."""
         async with asyncio.timeout(PATIENCE_S):
             while True:
@@ -47,7 +47,7 @@ class Shop:
 
     async def ended(self, id: str) -> str:
         """How the order has ended, once it has."""
-        order = await self.until(id, lambda order: order["phase"] in ("done", "refused", "stuck", "held"))
+        order = await self.order_when(id, lambda order: order["phase"] in ("done", "refused", "stuck", "held"))
         return f"{order['phase']}: {order['why']}" if order["why"] else order["phase"]
 
     async def taken(self) -> dict[str, str]:
@@ -107,10 +107,3 @@ async def _serves(process: asyncio.subprocess.Process, client: httpx.AsyncClient
                 return
             except httpx.TransportError:
                 await asyncio.sleep(0.05)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    """Waits for what other processes do."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not holds():
-            await asyncio.sleep(0.01)

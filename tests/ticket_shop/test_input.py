@@ -59,7 +59,7 @@ async def test_the_page_cancels_an_order_whose_id_has_characters_of_urls(tmp_pat
             )
 
         await shop.order("no%2317%3F%25", *HALL[:5])
-        await shop.until("no#17?%", lambda order: order["to_approve"])
+        await shop.order_when("no#17?%", lambda order: order["to_approve"])
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", forward)
         options = ["--headless", "--disable-gpu", "--disable-background-networking", f"--user-data-dir={tmp_path}/user"]

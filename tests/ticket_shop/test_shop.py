@@ -21,7 +21,8 @@ from actorkit import Rejected
 from actorkit.testing import ActorSystems, given
 from examples.ticket_shop import outside
 from examples.ticket_shop.domain import APPROVAL_MAX_S, HALL, Basket, Freed, Held, Seat, Taken, purchase
-from tests.ticket_shop.shops import PATIENCE_S, PROJECT, Shop, shop_here, shop_process, until
+from tests.support.waiting import until
+from tests.ticket_shop.shops import PATIENCE_S, PROJECT, Shop, shop_here, shop_process
 
 CHROMIUM = shutil.which("chromium")
 
@@ -89,7 +90,7 @@ async def test_an_order_that_is_cancelled_while_it_pays_is_refunded(shop: Shop, 
 
 async def test_a_large_order_goes_on_when_what_it_is_has_been_approved(shop: Shop, tmp_path: Path) -> None:
     await shop.order("o-1", *HALL[:5])
-    shown = await shop.until("o-1", lambda order: order["to_approve"])
+    shown = await shop.order_when("o-1", lambda order: order["to_approve"])
     assert await shop.approve("o-1", {"customer": "ann", "seats": HALL[:6]}) == 409
     assert charges(tmp_path) == []
     assert await shop.approve("o-1", shown["basket"]) == 200
@@ -103,7 +104,7 @@ async def test_a_large_order_goes_on_when_what_it_is_has_been_approved(shop: Sho
 async def test_the_page_lists_orders_and_how_far_they_are(tmp_path: Path) -> None:
     async with shop_process(tmp_path) as shop:
         await shop.order("o-1", *HALL[:5])
-        await shop.until("o-1", lambda order: order["to_approve"])
+        await shop.order_when("o-1", lambda order: order["to_approve"])
         assert CHROMIUM is not None
         options = ["--headless", "--disable-gpu", "--disable-background-networking", f"--user-data-dir={tmp_path}/user"]
         if os.geteuid() == 0:

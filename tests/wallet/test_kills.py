@@ -11,7 +11,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.ids import shard_of
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 from tests.wallet.nodes import node
 
 pytestmark = pytest.mark.slow
@@ -29,6 +29,7 @@ async def ids_served_by_mortal(url: str, prefix: str) -> Callable[[str], str]:
     return lambda kind: next(id for id in ids if owners[shard_of(f"{kind}/{id}", len(owners))].startswith(f"{MORTAL}#"))
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_transfers_end_with_all_money_there_after_whichever_step_their_process_is_killed(

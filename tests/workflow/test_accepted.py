@@ -74,6 +74,7 @@ async def booking(run: Run, rounds: int = 1) -> str:
     return "booked"
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.parametrize("ending", ["return", "commit", "again"])
 @pytest.mark.parametrize("key", [None, "k"])
 async def test_a_cancellation_that_races_with_the_end_takes_effect_or_is_rejected(actor_system, ending, key):
@@ -107,6 +108,7 @@ async def closing(run: Run, seconds: float = 0) -> list[str]:
     return taken
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.parametrize("key", [None, "k"])
 async def test_a_signal_that_races_with_the_end_is_received_or_rejected(actor_system, key):
     answers = set()

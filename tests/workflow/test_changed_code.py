@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from actorkit import Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import ActorSystems
@@ -44,6 +46,7 @@ def release(shipping: Any) -> Any:
     return order
 
 
+@pytest.mark.verifies("P15")
 async def test_runs_that_do_not_fit_a_release_are_held_with_nothing_done_until_one_comes_that_they_fit(
     actor_system: ActorSystems,
 ) -> None:

@@ -157,6 +157,7 @@ def die(cluster: SimulatedCluster) -> None:
     cluster.world.loop.call_in(cluster.world.loop.world, 0.01, cluster.start, "node-1")
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.parametrize(("cents", "ending"), [(30, "paid"), (101, "not enough money")])
 @pytest.mark.slow
 async def test_totals_are_exact_wherever_the_process_dies(
@@ -174,6 +175,7 @@ async def test_totals_are_exact_wherever_the_process_dies(
     await at_every_boundary(cluster, "node-1", happens=lambda: die(cluster), attempt=pay)
 
 
+@pytest.mark.verifies("P15")
 async def test_a_paused_owner_that_wakes_changes_nothing(simulated_cluster: SimulatedClusters) -> None:
     cluster = await simulated_cluster(Account, transfer.runs, nodes=3)
     loop = cluster.world.loop
@@ -203,6 +205,7 @@ async def look_at_the_clock(run: Run, account: str) -> int:
     return cents
 
 
+@pytest.mark.verifies("P15")
 async def test_what_depends_on_the_clock_is_the_same_after_a_crash(simulated_cluster: SimulatedClusters) -> None:
     cluster = await simulated_cluster(Account, look_at_the_clock.runs)
 
@@ -213,6 +216,7 @@ async def test_what_depends_on_the_clock_is_the_same_after_a_crash(simulated_clu
     await at_every_boundary(cluster, "node-1", happens=lambda: die(cluster), attempt=look)
 
 
+@pytest.mark.verifies("P15")
 async def test_a_step_acts_once_also_if_forty_days_pass_before_it_is_known(
     simulated_cluster: SimulatedClusters,
 ) -> None:
@@ -245,6 +249,7 @@ async def impatient(run: Run, account: str) -> str:
     return "has it"
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.parametrize("dies_after_s", [None, 0.5, 0.9, 1.2])
 async def test_what_succeeds_after_its_time_was_up_is_given_back(
     simulated_cluster: SimulatedClusters, dies_after_s: float | None
@@ -270,6 +275,7 @@ async def sleeper(run: Run, account: str) -> None:
     await run.get(Account, account).hold(run.id, 1)
 
 
+@pytest.mark.verifies("P15")
 async def test_a_run_whose_time_came_during_an_outage_of_a_month_wakes_once_and_at_once(
     simulated_cluster: SimulatedClusters,
 ) -> None:

@@ -13,7 +13,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.settings import WorkflowSettings
-from tests.tiers import slow_after
+from tests.support.tiers import slow_after
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings
 
 __all__ = ["no_effects"]

@@ -19,7 +19,7 @@ from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.sharding.settings import ShardingSettings
-from tests import test_inbox
+from tests.outbox import test_inbox
 
 
 @dataclass

@@ -58,6 +58,7 @@ def replayed() -> list[str]:
     return seen
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.slow
 def test_a_race_of_twelve_steps_has_the_same_order_in_every_process() -> None:
     here = replayed()

@@ -7,6 +7,7 @@ import pytest
 
 from actorkit import ActorSystem, Rejected, Run, RunCancelled, StepFailed, publish, step, step_key, workflow
 from actorkit.errors import DeclarationError
+from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, settings, take_back
 
 __all__ = ["no_effects"]
@@ -19,12 +20,6 @@ def _blocked():
     release.clear()
     yield
     release.set()
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 @step(name="threads-block")

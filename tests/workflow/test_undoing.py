@@ -37,6 +37,7 @@ async def trip(run: Run) -> None:
     raise Rejected("the fourth is not to be had")
 
 
+@pytest.mark.verifies("P15")
 async def test_a_run_that_is_cancelled_while_it_undoes_goes_on_with_that_and_lists_what_is_refused(
     actor_system: ActorSystems,
 ) -> None:

@@ -13,7 +13,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
 from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
-from tests.persistence.kit import eventually, start, turns
+from tests.persistence.kit import start, turns
+from tests.support.waiting import spin_until
 
 _doors: dict[str, asyncio.Future[None]] = {}
 """The steps that wait for the test, by name."""
@@ -36,7 +37,7 @@ async def door(name: str) -> None:
 
 
 async def reached(name: str) -> asyncio.Future[None]:
-    await eventually(lambda: name in _doors)
+    await spin_until(lambda: name in _doors)
     return _doors.pop(name)
 
 
@@ -49,7 +50,7 @@ async def hold_appends(system: ActorSystem, journal: FaultyJournal) -> None:
     """Keeps the writer busy: what is appended until ``release_hung`` lands together."""
     journal.faults.append(BatchFault.HANG)
     start(system.get(idle, "other").start())
-    await eventually(lambda: journal.hung)
+    await spin_until(lambda: journal.hung)
 
 
 @workflow(name="wake-ups-visit")
@@ -88,7 +89,7 @@ async def test_a_run_that_is_replaced_while_it_is_found_to_have_ended_begins_ane
     await turns()
     # The drive starts over, and what the next one asks waits behind the end.
     system.runner.evicted(system.region.shards[0])
-    await eventually(lambda: system.runner.under_way)
+    await spin_until(lambda: system.runner.under_way)
     await turns()
     replaced = start(run.replace("second"))
     await turns()
@@ -157,10 +158,10 @@ async def test_a_run_goes_on_whose_last_save_fails_after_one_with_as_many_outcom
     await run.start()
     journal.faults.extend([BatchFault.HANG, Spoil(lambda _: True, Refused("injected"))])
     (await reached("front")).set_result(None)
-    await eventually(lambda: journal.hung)
+    await spin_until(lambda: journal.hung)
     # Its timer is far away now, so it leaves memory without another outcome.
     actor_system.clock.jump(-60)
-    await eventually(lambda: system.writer.queued)
+    await spin_until(lambda: system.writer.queued)
     await journal.release_hung()
     async with asyncio.timeout(120):
         await run.result()

@@ -8,6 +8,7 @@ from tests.workflow.model.comparison import differences, model_of, race_differen
 from tests.workflow.model.switches import RACE_SWITCHES, SWITCHES
 
 
+@pytest.mark.verifies("P15")
 @pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
 def test_the_model_finds_the_fault(switch):
     model = model_of(switch.scenario)

@@ -1,0 +1,1 @@
+"""Servers, programs and helpers that the tests of several packages share."""
