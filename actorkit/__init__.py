@@ -39,11 +39,11 @@ from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
 from actorkit.persistence.history import Past
 from actorkit.persistence.indexes import by, by_range, by_window
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.published import published
-from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.state import State, applies
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.readmodel.view import View
+from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.following import EventEnvelope
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
@@ -51,7 +51,7 @@ from actorkit.workflow.hooks import StepAttempt, StepHook, step_hook
 from actorkit.workflow.names import workflow_named
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.run import Run, current_run, in_workflow
+from actorkit.workflow.run_context import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:

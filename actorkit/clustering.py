@@ -10,7 +10,6 @@ from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, ConnectionFailed, JournalFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
-from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
@@ -18,6 +17,7 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.security import is_any_address
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
+from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.region import Region
 
@@ -123,7 +123,7 @@ class Clustering:
     async def leave(self) -> None:
         """Hands all shards off, and waits for a limited time until others have them."""
         self.cluster.leave()
-        await self._region.leases.handed_over()
+        await self._region.leases.wait_until_handed_off()
 
     def _peer_changed(self, event: PeerEvent) -> None:
         replicator = self._read_model.replicator
@@ -140,7 +140,7 @@ class Clustering:
 
     def _changed(self) -> None:
         others = (member for member in self.cluster.members if member.node != self.cluster.myself.node)
-        self._read_model.replicator.peers_are(
+        self._read_model.replicator.set_peers(
             member.address
             for member in others
             if member.reachable and not (member.client or self.cluster.myself.client)

@@ -44,7 +44,7 @@ from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.history import Past, read_past
-from actorkit.persistence.known_forms import KnownForms, read_forms
+from actorkit.persistence.known_schemas import KnownSchemas, read_forms
 from actorkit.persistence.published import Published
 from actorkit.persistence.services import Counters, EntityServices
 from actorkit.persistence.snapshot_writer import SnapshotWriter
@@ -59,10 +59,10 @@ from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
 from actorkit.workflow.ends import Ends
+from actorkit.workflow.host import RunHost
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.listing import RunListing
 from actorkit.workflow.retention import Retention
-from actorkit.workflow.runner import Runner
 from actorkit.workflow.versions import Versions
 
 if TYPE_CHECKING:
@@ -227,7 +227,7 @@ class ActorSystem:
         self.standby = StandbyWatch()
         """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
         self._read_only = isinstance(self.store, StandbyStore) and self.store.read_only
-        self._forms = KnownForms()
+        self._forms = KnownSchemas()
         self._stage = _NOT_STARTED
         self._leaving = False
         self._has_served = False
@@ -246,9 +246,9 @@ class ActorSystem:
         self.region: Region
         self.snapshots: SnapshotWriter
         self.read_model: ReadModel
-        self.courier: Relay
+        self.relay: Relay
         self._inbox: Inbox | None = None
-        self.runner: Runner
+        self.runner: RunHost
         """Executes workflow runs on this node. For advanced use."""
         self.retention: Retention
         """Removes the runs that `keep=` lets go. For advanced use.
@@ -362,8 +362,8 @@ class ActorSystem:
         self._following = Following(self.region, self.store, clustering.remoting, self.settings.sharding)
         self.writer.on_landed = self._following.stored
         opened.push_async_callback(self._following.close)
-        self.courier.start()
-        opened.callback(self.courier.close)
+        self.relay.start()
+        opened.callback(self.relay.close)
         self.runner.start()
         opened.push_async_callback(self.runner.close)
         # Shards without running steps move while the runner waits for the others.
@@ -389,7 +389,7 @@ class ActorSystem:
     def _published(self) -> list[type[Any]]:
         return [declared.cls for declared in self._types_at_start() if declared.published]
 
-    def _start_region(self, forms: KnownForms, features: JournalFeatures) -> EntityServices:
+    def _start_region(self, forms: KnownSchemas, features: JournalFeatures) -> EntityServices:
         region = self.region = Region(
             self.node,
             self.settings.sharding,
@@ -397,11 +397,11 @@ class ActorSystem:
             served=self._served,
             evicted=lambda shard: self.runner.evicted(shard),
         )
-        self.courier = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
+        self.relay = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
         remoting = self.clustering.remoting
         listening = Listening(region, self.store, remoting)
         self._ends = Ends(region, remoting, listening)
-        self.runner = Runner(
+        self.runner = RunHost(
             region,
             self.store,
             self._ends,
@@ -423,7 +423,7 @@ class ActorSystem:
             snapshots=self.snapshots,
             publish=self.read_model.publish,
             decided=self._decided,
-            check_lane=self.courier.check_lane,
+            check_channel=self.relay.check_channel,
             fatal=self._fail,
             counters=self.counters,
             live_run=self.runner.live_run,
@@ -446,7 +446,7 @@ class ActorSystem:
 
     def _served(self, shard: Shard) -> None:
         """Has courier, runner and inbox look for work that others have left in a shard that is now served here."""
-        self.courier.served(shard)
+        self.relay.served(shard)
         self.runner.served(shard)
         if self._inbox is not None:
             self._inbox.look()
@@ -454,19 +454,17 @@ class ActorSystem:
     def _decided(self, append: Append, result: Appended) -> None:
         """Passes a stored append on: its messages and reminders to the courier, its run to the runner."""
         if append.sends or append.reminders:
-            self.courier.decided(append, result)
+            self.relay.decided(append, result)
         if append.run is not None:
             self.runner.decided(append)
 
     def _start_inbox(self) -> None:
         """Takes in what other programs post, where the store lets them."""
         if isinstance(self.store, InboxStore) and not self._client:
-            self._inbox = Inbox(
-                self.region, self.store, self.courier, clock=self._clock, settings=self.settings.sharding
-            )
+            self._inbox = Inbox(self.region, self.store, self.relay, clock=self._clock, settings=self.settings.sharding)
             self._inbox.start()
 
-    async def _open_store(self, opened: AsyncExitStack) -> KnownForms:
+    async def _open_store(self, opened: AsyncExitStack) -> KnownSchemas:
         """Opens the store, and checks the classes of this program against the events in it."""
         await self.store.open(self._wanted_shards)
         opened.push_async_callback(self.store.close)

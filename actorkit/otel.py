@@ -21,9 +21,9 @@ from actorkit.call_context import ambient, capture
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE, Origin, Trace, link_time_us
 from actorkit.journal.protocols import Appended, Gone, Recorded
-from actorkit.persistence.deciding import Decision
-from actorkit.persistence.encoding import UNDECODABLE
+from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_metadata
+from actorkit.serialization.encoding import UNDECODABLE
 
 try:
     from opentelemetry import context as otel_context
@@ -108,7 +108,7 @@ class _Tracer:
     def command(self, decision: Decision) -> _CommandSpan | None:
         call, settles = decision.call, decision.settles
         trace = call.trace
-        if settles is None and call.driver is None:
+        if settles is None and call.fence is None:
             # Most calls end here, so this path is kept short.
             is_reminder = is_late = False
             if not (trace.is_sampled if trace.trace_parent else call.handler.kind == "command" and self._takes_root()):
@@ -117,7 +117,7 @@ class _Tracer:
             is_reminder = settles is not None and settles.name is not None
             is_late = is_reminder or self._is_late(trace, decision.time_us)
             # The saves of runs would fill the backend with traces that show nothing else.
-            is_save = call.driver is not None and call.key is None and call.handler.name == "advance"
+            is_save = call.fence is not None and call.key is None and call.handler.name == "advance"
             if not self._is_wanted(trace, is_late=is_late, may_be_root=not is_save):
                 return None
         attributes = {"actorkit.entity": decision.entity.stream, "actorkit.command_id": call.command_id}

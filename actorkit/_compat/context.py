@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from actorkit._compat.declarations import INSTEAD_OF_WAITING
 from actorkit._compat.patching import extend
 from actorkit._compat.system import system_of
 from actorkit._compat.warning import deprecated, removed
@@ -15,10 +14,11 @@ from actorkit.journal.protocols import Reminder
 from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.commands import EntityReference, HandlerDeclaration
-from actorkit.persistence.deciding import Decision
+from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 from actorkit.persistence.messages import BUILT_IN_COMMANDS
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 
 __all__ = ["DeprecatedContext"]
 

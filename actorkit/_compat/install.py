@@ -6,7 +6,6 @@ from importlib import import_module
 from typing import Any, Final
 
 from actorkit._compat import actors, context, errors, system
-from actorkit._compat.declarations import INSTEAD_OF_WAITING
 from actorkit._compat.names import Gone, Old, OldModules, add_old_names
 from actorkit._compat.patching import Removed, ignoring
 from actorkit.actor import ActorRef, ActorRuntime, Timers
@@ -15,6 +14,7 @@ from actorkit.journal import urls
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ShardStatus
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 
 __all__ = ["OLD_MODULES", "OLD_NAMES", "actors", "context", "errors", "system"]
 
@@ -64,7 +64,7 @@ OLD_NAMES: Final[dict[str, _Names]] = {
     "actorkit.errors": _kept("_compat.errors", "CallCycle CallingOutAfterEmit", "it is never raised, so remove it"),
     "actorkit.journal.protocols": _gone("CursorStore LeaseStore", _STORE),
     "actorkit.logs": _Names(turn_fields=Old("actorkit.logs:add_context")) | _gone("LogFields", _TURNS),
-    "actorkit.persistence.actor": {"EntityContext": Old("actorkit.persistence.deciding:Decision")},
+    "actorkit.persistence.actor": {"EntityContext": Old("actorkit.persistence.decision:Decision")},
     "actorkit.persistence.calls": _MESSAGE,
 }
 """Old names, by the module that had them."""

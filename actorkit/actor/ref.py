@@ -8,9 +8,9 @@ from threading import get_ident
 from typing import Any, Generic, TypeVar
 
 from actorkit import logs
-from actorkit._compat.effects import tell_when_durable
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
+from actorkit.actor.effects import tell_when_durable
 from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
 from actorkit.ids import ActorPath

@@ -16,14 +16,14 @@ from actorkit.cli.opened import as_json, journal_option, with_journal
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
-from actorkit.persistence.known_forms import modules_of
+from actorkit.persistence.known_schemas import modules_of
 from actorkit.queries.changes import Change, changes
 from actorkit.queries.entities import entity_ids, version_at
 from actorkit.queries.values import decoded
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
+from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
 
 __all__ = ["entities", "history"]
 
@@ -151,7 +151,7 @@ def _of_a_run(name: str, value: Any) -> Any:
     data = b64decode(value)
     try:
         if name == "refusal":
-            return str(stored_refusal(data))
+            return str(decode_rejection(data))
         if name == "outcomes":
             return [_outcome(each) for each in decode_outcomes(data)]
         return decoded(data)
@@ -162,7 +162,7 @@ def _of_a_run(name: str, value: Any) -> Any:
 
 def _outcome(outcome: StepOutcome) -> dict[str, Any]:
     if outcome.refusal:
-        return {"step": outcome.name, "refusal": str(stored_refusal(outcome.refusal))}
+        return {"step": outcome.name, "refusal": str(decode_rejection(outcome.refusal))}
     return {"step": outcome.name, "reply": decoded(outcome.reply) if outcome.reply else None}
 
 

@@ -34,8 +34,8 @@ from actorkit.journal.sqlite.backup import restore as put_back
 from actorkit.journal.survey import FAULTS_MAX, Survey, survey
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import operator_token
-from actorkit.persistence.forms import described
-from actorkit.persistence.known_forms import MODULE
+from actorkit.persistence.known_schemas import MODULE
+from actorkit.serialization.schemas import described
 
 __all__ = ["journal"]
 

@@ -16,7 +16,7 @@ from actorkit.journal.protocols import StoredForms
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_forms import modules_of
+from actorkit.persistence.known_schemas import modules_of
 from actorkit.sharding.region import declared_types
 
 __all__ = ["import_demo", "import_entity_class", "import_user_module"]

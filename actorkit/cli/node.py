@@ -23,7 +23,7 @@ from actorkit.cli.opened import journal_option
 from actorkit.node import ActorSystem, run
 from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
-from actorkit.workflow.history import RunHistory
+from actorkit.workflow.entity import RunEntity
 
 __all__ = ["import_modules", "module_name", "node"]
 
@@ -156,7 +156,7 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
     types = {
         name: each
         for name, each in declared_types(()).items()
-        if not name.startswith("actorkit.") and (each is None or each.cls is not RunHistory)
+        if not name.startswith("actorkit.") and (each is None or each.cls is not RunEntity)
     }
     if not types:
         raise click.ClickException(

@@ -15,9 +15,9 @@ from actorkit.cli.options import JournalCommand
 from actorkit.journal.comparing import lag_of, lost_records
 from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.standby import StandbyStore
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
+from actorkit.serialization.encoding import UNDECODABLE
 
 __all__ = ["check_standby", "diff", "lag", "require"]
 
@@ -142,7 +142,7 @@ def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable
 
 def _exported(record: Recorded) -> dict[str, Any]:
     """Uses the field names of ``actorkit history --json``. Bytes appear as base64."""
-    # Release 7f5fd7a stores a forwarded reminder without metadata.
+    # Release 0.1.1 stores a forwarded reminder without metadata.
     metadata = decode_metadata(record.metadata) if record.metadata else Metadata("", "")
     return {
         "entity": record.stream,

@@ -22,7 +22,7 @@ from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
 from actorkit.queries.run_actions import Action
 from actorkit.queries.runs import RunFilter, matching_runs
-from actorkit.workflow.history import Phase
+from actorkit.workflow.entity import Phase
 from actorkit.workflow.listing import PHASES, ListedRun
 
 __all__ = ["runs"]

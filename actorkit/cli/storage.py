@@ -15,7 +15,7 @@ from actorkit.journal import archive as archiving
 from actorkit.journal.archive.archiver import AGE_MIN, KEEP_REPLACED, archive_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.usage import Usage, measure_usage
-from actorkit.workflow.records import Phase
+from actorkit.workflow.state import Phase
 
 __all__ = ["archive", "check_archive", "compact", "move_archive", "stats"]
 

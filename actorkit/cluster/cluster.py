@@ -23,7 +23,7 @@ from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.remoting.remoting import Remoting
 
-__all__ = ["Cluster", "Look", "ShardOwner"]
+__all__ = ["Cluster", "MembersChanged", "ShardOwner"]
 
 
 _log = structlog.get_logger("actorkit.cluster")
@@ -34,7 +34,7 @@ _OWN_ADDRESS = "These nodes receive each other's connections. Give each its own 
 _GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
-class Look(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
+class MembersChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
     """The store has something new about the members."""
 
 
@@ -98,7 +98,7 @@ class Cluster:
         self._valid_until_s = float("-inf")
         self.changes: Counter[MemberChange] = Counter()
         """The number of changes of each kind, for metrics."""
-        remoting.register(Look, lambda peer, look: self.look())
+        remoting.register(MembersChanged, lambda peer, look: self.look())
 
     def _born(self, node: NodeId) -> Membership:
         self._say_joining_s = self._clock.lease_s() + self._settings.lease_s
@@ -357,7 +357,7 @@ class Cluster:
     def _send(self, addresses: Iterable[str]) -> None:
         for address in sorted(set(addresses)):
             if address and address != self._remoting.address:
-                self._remoting.send(address, Look(), urgent=True)
+                self._remoting.send(address, MembersChanged(), urgent=True)
 
     def _tell(self) -> None:
         before, self._members = self._members, self._core.members

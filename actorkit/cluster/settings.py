@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit._compat.settings import RetiredClusterSettings
+from actorkit._util.retired_settings import RetiredClusterSettings
 
 __all__ = ["ClusterSettings"]
 

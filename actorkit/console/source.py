@@ -22,7 +22,7 @@ from actorkit.queries.entities import count_entities
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.runs import count_runs
 from actorkit.schedules import list_schedules
-from actorkit.workflow.runner import Runner
+from actorkit.workflow.host import RunHost
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -52,7 +52,7 @@ async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
 class Client(Protocol):
     """The parts of an ``ActorSystem`` that actions need."""
 
-    runner: Runner
+    runner: RunHost
 
     def get(self, cls: Any, id: str) -> Any: ...
 

@@ -22,10 +22,10 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
-from actorkit.persistence.sealed import with_sealed_hidden
 from actorkit.queries.changes import changes
-from actorkit.workflow.history import RunHistory, Situation, situation_of
-from actorkit.workflow.records import Phase
+from actorkit.serialization.sealed import with_sealed_hidden
+from actorkit.workflow.entity import HistorySummary, RunEntity, summary_of
+from actorkit.workflow.state import Phase
 
 __all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
 
@@ -214,11 +214,11 @@ class Comparison:
         report, search, done, held_already = self._report, RunSearch(workflow, _OPEN), 0, 0
         while entries := await self._browser.newest_runs(search, limit=_BATCH_STREAMS):
             search = search._replace(before=(entries[-1].begun_us, entries[-1].stream))
-            runs: dict[str, Situation] = {}
+            runs: dict[str, HistorySummary] = {}
             for entry in (each for each in entries if each.stream not in self._ignored):
-                found = await recover(self._store, entity_type_of(RunHistory), entry.stream, page_events=_PAGE_EVENTS)
+                found = await recover(self._store, entity_type_of(RunEntity), entry.stream, page_events=_PAGE_EVENTS)
                 # A run without a phase has been removed since it was listed.
-                if found.state.phase and not (situation := situation_of(found.state, found.sequence)).is_over:
+                if found.state.phase and not (situation := summary_of(found.state, found.sequence)).is_over:
                     runs[entry.stream] = situation
             reasons = await self._after.ask(Replay(workflow, runs), list[str])
             held = {stream: why for stream, why in zip(runs, reasons, strict=True) if why}

@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from actorkit.workflow.history import Situation
+from actorkit.workflow.entity import HistorySummary
 
 __all__ = ["LENGTH_BYTES", "Fold", "Folded", "Load", "Loaded", "Replay", "Request", "framed"]
 
@@ -68,7 +68,7 @@ class Replay(msgspec.Struct, frozen=True, tag_field="request"):
     """Replays open runs. The reply says for each why it would be held, or has an empty text."""
 
     workflow: str
-    runs: dict[str, Situation]
+    runs: dict[str, HistorySummary]
 
 
 Request: TypeAlias = Load | Fold | Replay

@@ -28,17 +28,17 @@ from actorkit.journal.archive.loading import LOCATION_VARIABLE
 from actorkit.journal.archive.locations import parse_location
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
-from actorkit.persistence import models
 from actorkit.persistence.built_in import BUILT_IN
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_forms import modules_of, read_forms
-from actorkit.persistence.model_types import name_of
+from actorkit.persistence.known_schemas import modules_of, read_forms
+from actorkit.serialization import models
+from actorkit.serialization.model_types import name_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.execution import Execution, Failed, Unfit
-from actorkit.workflow.history import RunHistory, Situation
-from actorkit.workflow.reading import HistoryReader, prepare, replay
-from actorkit.workflow.records import Began
+from actorkit.workflow.entity import HistorySummary, RunEntity
+from actorkit.workflow.execution import Failed, FunctionExecution, NonDeterminismError
+from actorkit.workflow.replay import HistoryReader, prepare, replay
+from actorkit.workflow.state import Began
 from actorkit.workflow.texts import located_error_text, storable
 
 __all__ = ["main"]
@@ -205,10 +205,10 @@ class _Worker:
         assert workflow is not None
         return [storable(await self._why_held(workflow, *run)) for run in request.runs.items()]
 
-    async def _why_held(self, workflow: Workflow[Any, Any], stream: str, situation: Situation) -> str:
-        executions: list[Execution] = []
+    async def _why_held(self, workflow: Workflow[Any, Any], stream: str, situation: HistorySummary) -> str:
+        executions: list[FunctionExecution] = []
 
-        def start(began: Began, cancelled: bool) -> Execution:
+        def start(began: Began, cancelled: bool) -> FunctionExecution:
             execution, body = prepare(workflow, PersistenceId.parse(stream), situation.rules, began, lambda: True)
             executions.append(execution)
             execution.run(body, cancelled=cancelled)
@@ -218,7 +218,7 @@ class _Worker:
             await replay(HistoryReader(self._store, stream, situation), start)
             ending = executions[0].ending
             return located_error_text(ending.error) if isinstance(ending, Failed) else ""
-        except Unfit as unfit:
+        except NonDeterminismError as unfit:
             return str(unfit)
         finally:
             for execution in executions:
@@ -227,7 +227,7 @@ class _Worker:
 
 def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:
     workflow: Workflow[Any, Any] | None = getattr(entity_type.cls, "workflow", None)
-    return workflow if issubclass(entity_type.cls, RunHistory) else None
+    return workflow if issubclass(entity_type.cls, RunEntity) else None
 
 
 def _as_json(fields: dict[str, Any], named: Collection[str]) -> bytes:

@@ -17,8 +17,8 @@ from uuid import UUID
 import msgspec
 
 from actorkit.errors import ConfigurationError, SealedValueInvalid
-from actorkit.persistence.encoding import UNDECODABLE, Encoding
-from actorkit.persistence.models import dumped
+from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.serialization.models import dumped
 
 __all__ = [
     "KEY_BYTES",

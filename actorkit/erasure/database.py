@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
+from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError, VaultError
-from actorkit.journal.dsn import PasswordSource, postgres_body
 
 __all__ = ["Database", "SqliteDatabase", "database_at"]
 

@@ -7,12 +7,12 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
+from actorkit._postgres.address import parse_address
+from actorkit._postgres.driver import FAILURES, Connection, identifier
+from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.pool import Pool
+from actorkit._postgres.servers import Servers
 from actorkit.errors import JournalUnavailable, VaultError
-from actorkit.journal.dsn import PasswordSource
-from actorkit.journal.postgres.address import parse_address
-from actorkit.journal.postgres.driver import FAILURES, Connection, identifier
-from actorkit.journal.postgres.pool import Pool
-from actorkit.journal.postgres.servers import Servers
 from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["PostgresDatabase"]

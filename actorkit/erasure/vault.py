@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Self, TypeVar, cast
 
+from actorkit._postgres.dsn import PasswordSource
 from actorkit.erasure import cipher
 from actorkit.erasure.database import Database, SqliteDatabase, database_at
 from actorkit.errors import ConfigurationError, SealedValueInvalid, SubjectErased, VaultError
-from actorkit.journal.dsn import PasswordSource
-from actorkit.persistence.sealed import Sealed
+from actorkit.serialization.sealed import Sealed
 
 __all__ = ["Erasure", "Vault"]
 

@@ -1,10 +1,10 @@
-"""Features that release 7f5fd7a would misread, and the mark that keeps that release away from a journal that uses one.
+"""Features that release 0.1.1 would misread, and the mark that keeps that release away from a journal that uses one.
 
 The mark has three parts, all written in one transaction or before it:
 
 - a row ``feature:<name>`` in ``meta``. A release that does not know the name refuses to open the journal.
-- ``FEATURES_OFFSET`` added to ``meta.schema``. Release 7f5fd7a takes that for a newer schema, and refuses to open it.
-- a trigger on ``member``, which then rejects the heartbeats of 7f5fd7a nodes that had opened the journal earlier.
+- ``FEATURES_OFFSET`` added to ``meta.schema``. Release 0.1.1 takes that for a newer schema, and refuses to open it.
+- a trigger on ``member``, which then rejects the heartbeats of 0.1.1 nodes that had opened the journal earlier.
 
 Release 0.2.0 misreads only ``packing``, a name that it does not know.
 """
@@ -29,7 +29,7 @@ Heartbeats: TypeAlias = Mapping[str, int]
 
 _PREFIX: Final = "feature:"
 _RECORD_7F5FD7A: Final = b"\x92\x98"
-"""How a member record of 7f5fd7a begins: a pair whose first item has eight fields. Later releases have more fields."""
+"""How a member record of 0.1.1 begins: a pair whose first item has eight fields. Later releases have more fields."""
 _PROTOCOL_FIELD, _PROTOCOL_0_2_0 = 8, 2
 """The place of ``Member.protocol`` in a member record, and its value in 0.2.0."""
 _SILENT_POLLS: Final = 12

@@ -780,7 +780,7 @@ class FormStore(Protocol):
 
 
 Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
-"""A way to use a journal that an earlier release would misread: 0.2.0 for ``packing``, and 7f5fd7a for all."""
+"""A way to use a journal that an earlier release would misread: 0.2.0 for ``packing``, and 0.1.1 for all."""
 
 
 class FeatureStore(Protocol):
@@ -790,7 +790,7 @@ class FeatureStore(Protocol):
         """Marks the journal, permanently, as using a feature. Call it before each write that needs the feature; it
         does no I/O once it has succeeded.
 
-        Afterwards, release 7f5fd7a can neither open the journal nor join its cluster. Raises ``ConfigurationError``,
+        Afterwards, release 0.1.1 can neither open the journal nor join its cluster. Raises ``ConfigurationError``,
         and changes nothing, while a node of that release is running or the tables cannot be upgraded.
         """
         ...

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from urllib.parse import unquote, urlsplit
 
+from actorkit._postgres.dsn import postgres_body
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
-from actorkit.journal.dsn import postgres_body
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite import SqliteJournal

@@ -97,7 +97,7 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
     def _burst_id(self) -> str:
         """A workflow step that a restore repeats gets the same id again. Other keys expire, and may then be reused."""
         call = self.context.call
-        return call.key if call.key is not None and call.driver is not None else self.context.new_id()
+        return call.key if call.key is not None and call.fence is not None else self.context.new_id()
 
     def _remind(self, at_us: int) -> None:
         self.remind("fire", self.fire(), after=(at_us - self.context.now_us) * _MICROSECOND)

@@ -11,7 +11,7 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.permit import Permit
 from actorkit.limits.rules import DECLARED, Rule, Rules
 from actorkit.workflow.execution import current_execution
-from actorkit.workflow.run import Run
+from actorkit.workflow.run_context import Run
 
 __all__ = ["Limit"]
 

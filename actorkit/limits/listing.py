@@ -12,11 +12,11 @@ import msgspec
 
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
-from actorkit.limits.gate import Gate
+from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import Rule
-from actorkit.limits.tickets import GATE_TYPE, Ticket
-from actorkit.workflow.history import Phase, RunHistory
-from actorkit.workflow.stored import stored_state
+from actorkit.limits.tickets import LIMIT_TYPE, Ticket
+from actorkit.workflow.entity import Phase, RunEntity
+from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["ExpiredPermit", "KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
 
@@ -83,7 +83,7 @@ class LimitStatus(msgspec.Struct, frozen=True):
 async def list_limits(store: Store, *, limit: int = 20) -> AsyncIterator[LimitStatus]:
     """Yield every limit that has been used, by name. ``store`` and ``limit`` are as for ``read_limit``."""
     last = ""
-    while streams := await store.streams(GATE_TYPE, after=last, limit=_READS_AT_ONCE):
+    while streams := await store.streams(LIMIT_TYPE, after=last, limit=_READS_AT_ONCE):
         for stream in streams:
             if (status := await read_limit(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
                 yield status
@@ -99,12 +99,12 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         key: Count and list only this key.
         limit: The most entries in each list.
     """
-    state = await stored_state(store, Gate, str(PersistenceId.checked(GATE_TYPE, name)))
+    state = await stored_state(store, LimitEntity, str(PersistenceId.checked(LIMIT_TYPE, name)))
     if (rules := state.rules) is None:
         return None
 
     async def holder(ticket: Ticket) -> PermitStatus:
-        run = await stored_state(store, RunHistory, ticket.run)
+        run = await stored_state(store, RunEntity, ticket.run)
         expires_us = state.expiring.get(ticket.id) or state.expiry_us(ticket)
         why = run.why if run.phase == Phase.HELD else ""
         return _status(ticket, run.phase, why, _time(expires_us) if expires_us else None)

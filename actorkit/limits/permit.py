@@ -11,18 +11,18 @@ from types import TracebackType
 from typing import Any, Final, cast
 
 from actorkit.ids import PersistenceId
-from actorkit.limits.gate import Gate
+from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import Rules
-from actorkit.limits.tickets import GATE_TYPE, signal_name
+from actorkit.limits.tickets import LIMIT_TYPE, signal_name
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.execution import Execution, current_execution
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.execution import FunctionExecution, current_execution
 from actorkit.workflow.work import Step, Wait, scopes
 
 __all__ = ["Permit"]
 
-_HANDLERS: Final = entity_type_of(Gate).handlers
+_HANDLERS: Final = entity_type_of(LimitEntity).handlers
 _ID: Final = Encoding(int, "the id of a ticket")
 _DIGEST: Final = b"permit"
 """Stands for the arguments, so that changing a rule, a key or a priority holds no run."""
@@ -34,7 +34,7 @@ class _Tickets:
 
     __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected", "open")
 
-    def __init__(self, execution: Execution, limit: str) -> None:
+    def __init__(self, execution: FunctionExecution, limit: str) -> None:
         self._execution = execution
         self._name = signal_name(limit)
         self._wait: asyncio.Future[int] | None = None
@@ -109,9 +109,9 @@ class Permit:
         "_tickets",
     )
 
-    def __init__(self, execution: Execution, limit: str, rules: Rules, key: str, priority: int) -> None:
+    def __init__(self, execution: FunctionExecution, limit: str, rules: Rules, key: str, priority: int) -> None:
         self._execution = execution
-        self._gate = PersistenceId(GATE_TYPE, limit)
+        self._gate = PersistenceId(LIMIT_TYPE, limit)
         self._rules = rules
         self._key = key
         self._priority = priority

@@ -11,12 +11,12 @@ from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 
 __all__ = [
-    "GATE_TYPE",
+    "LIMIT_TYPE",
     "Admitted",
     "Configured",
-    "GateState",
     "Granted",
     "KeyState",
+    "LimitState",
     "Loaded",
     "Observed",
     "Queued",
@@ -28,7 +28,7 @@ __all__ = [
     "signal_name",
 ]
 
-GATE_TYPE: Final = "actorkit.limit"
+LIMIT_TYPE: Final = "actorkit.limit"
 _EXPIRIES_KEPT: Final = 20
 
 
@@ -130,7 +130,7 @@ class Loaded(Event):
     expiring: tuple[tuple[int, int], ...] = added(default=())
 
 
-class GateState(State):
+class LimitState(State):
     rules: Rules | None = None
     holders: dict[int, Ticket] = field(default_factory=dict[int, Ticket])
     waiting: dict[int, Ticket] = field(default_factory=dict[int, Ticket])

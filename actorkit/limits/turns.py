@@ -12,7 +12,7 @@ from heapq import heapify, heappop, heappush
 from typing import Final
 
 from actorkit.limits.rules import Rule, has_room, token_at_us
-from actorkit.limits.tickets import GateState, Ticket
+from actorkit.limits.tickets import LimitState, Ticket
 
 __all__ = ["Turns"]
 
@@ -22,7 +22,7 @@ _SLACK: Final = 1_000
 class Turns:
     """The order of one gate's waiting tickets. The gate reports each change of a ticket."""
 
-    def __init__(self, state: GateState, each_key: Rule) -> None:
+    def __init__(self, state: LimitState, each_key: Rule) -> None:
         self._state = state
         self._each_key = each_key
         self._lines: dict[str, list[Ticket]] = {}
@@ -43,7 +43,7 @@ class Turns:
             heapify(line)
             self._offer(key)
 
-    def fits(self, state: GateState) -> bool:
+    def fits(self, state: LimitState) -> bool:
         """False if the index must be rebuilt: the state is another object, or outdated entries may have piled up."""
         return state is self._state and self._changes < _SLACK + 2 * state.size
 

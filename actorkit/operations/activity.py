@@ -89,7 +89,7 @@ class ActivityRecorder:
                 latencies=[bucket for bucket in buckets if bucket[2]],
                 waiting_appends=node.writer.queued,
                 waiting_calls=node.region.routing.waiting + node.region.routing.out,
-                deliveries=node.courier.under_way,
+                deliveries=node.relay.under_way,
                 entities=node.region.entities,
                 runs=node.runner.under_way,
             )

@@ -18,7 +18,7 @@ from actorkit._util.loops import running_loop
 from actorkit.journal.browsing import RunSearch, browser_of
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
-from actorkit.workflow.records import Phase
+from actorkit.workflow.state import Phase
 
 __all__ = ["Attention", "Waiting"]
 

@@ -25,8 +25,8 @@ from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
+from actorkit.workflow.host import RunHost
 from actorkit.workflow.retention import Retention
-from actorkit.workflow.runner import Runner
 
 __all__ = ["Measured", "NodeMetrics"]
 
@@ -92,11 +92,11 @@ class Measured(Protocol):
     store: Store
     region: Region
     writer: GroupCommit
-    courier: Relay
+    relay: Relay
     counters: Counters
     clustering: Clustering
     read_model: ReadModel
-    runner: Runner
+    runner: RunHost
     retention: Retention
     standby: StandbyWatch
 
@@ -133,7 +133,7 @@ class NodeMetrics(Collector):
         yield from _of_entities(node)
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
-        yield from _of_deliveries(node.courier, node.runner)
+        yield from _of_deliveries(node.relay, node.runner)
         yield from _of_latencies(node)
         yield from _of_remoting(node.clustering.remoting)
         yield from _of_members(node.clustering.cluster)
@@ -206,13 +206,13 @@ def _of_standbys(state: StandbyState) -> Iterator[Metric]:
     yield _gauge("journal_standbys", help, math.nan if is_unknown else state.connected)
 
 
-def _of_deliveries(courier: Relay, runner: Runner) -> Iterator[Metric]:
+def _of_deliveries(relay: Relay, runner: RunHost) -> Iterator[Metric]:
     yield _counter(
-        "messages_delivered", "Messages and reminders that were delivered, including rejected ones.", courier.delivered
+        "messages_delivered", "Messages and reminders that were delivered, including rejected ones.", relay.delivered
     )
-    yield _counter("messages_failed", "Failed deliveries, which will be retried.", courier.failed)
-    yield _gauge("messages_failing", "Channels and reminders whose last delivery attempt failed.", courier.failing)
-    yield _gauge("messages_under_way", "Deliveries in progress.", courier.under_way)
+    yield _counter("messages_failed", "Failed deliveries, which will be retried.", relay.failed)
+    yield _gauge("messages_failing", "Channels and reminders whose last delivery attempt failed.", relay.failing)
+    yield _gauge("messages_under_way", "Deliveries in progress.", relay.under_way)
     yield _gauge("runs_under_way", "Workflow runs in memory on this node.", runner.under_way)
 
 
@@ -228,7 +228,7 @@ def _of_latencies(node: Measured) -> Iterator[Metric]:
     step = "Duration of the attempts of workflow step functions."
     yield _histogram("entity_command_duration_seconds", command, node.counters.command_seconds)
     yield _histogram("journal_commit_duration_seconds", "Duration of journal commits.", node.writer.commit_seconds)
-    yield _histogram("messages_delay_seconds", delay, node.courier.delay_seconds)
+    yield _histogram("messages_delay_seconds", delay, node.relay.delay_seconds)
     yield _histogram("step_duration_seconds", step, node.runner.services.step_seconds)
 
 

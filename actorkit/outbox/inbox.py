@@ -23,9 +23,9 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import InboxStore, Posted, Taken
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import posted_call
 from actorkit.persistence.records import StoredCall, encode_rejection, encode_stored_call
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 
@@ -41,11 +41,11 @@ class Inbox:
     """Takes in what was posted for the shards that are served here."""
 
     def __init__(
-        self, region: Region, store: InboxStore, courier: Relay, *, clock: Clock, settings: ShardingSettings
+        self, region: Region, store: InboxStore, relay: Relay, *, clock: Clock, settings: ShardingSettings
     ) -> None:
         self._region = region
         self._store = store
-        self._courier = courier
+        self._courier = relay
         self._clock = clock
         self._poll_s = settings.inbox_poll_s
         self._told = asyncio.Event()

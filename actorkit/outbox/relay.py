@@ -29,7 +29,6 @@ from actorkit.journal.checks import NUMBER_BITS
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Journal, Lane, Reminder, Sending, Settlement
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import DELIVERY, POSTED, delivered
 from actorkit.persistence.records import (
     StoredCall,
@@ -38,6 +37,7 @@ from actorkit.persistence.records import (
     encode_stored_call,
     metadata_of,
 )
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -190,7 +190,7 @@ class Relay:
             and 2 * self._under_way_bytes < _UNDER_WAY_MAX_BYTES
         )
 
-    def check_lane(self, shard: int, sender: str, receiver: str) -> None:
+    def check_channel(self, shard: int, sender: str, receiver: str) -> None:
         """Raises ``Overloaded`` where too many messages wait between these streams; the shard is the sender's."""
         limit = self._settings.lane_max_messages
         if self._waiting.get(shard, {}).get((sender, receiver), 0) >= limit:

@@ -7,18 +7,18 @@ from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
-from actorkit._compat.declarations import may_hide
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending, StreamOrigin
 from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference
-from actorkit.persistence.deciding import Decider, Decision
+from actorkit.persistence.decision import Decider, Decision
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
+from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
-from actorkit.persistence.origins import DELETED, Checkpoint, Deleted
 from actorkit.persistence.state import State
+from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted
 
 __all__ = ["PersistentActor"]
 
@@ -245,7 +245,7 @@ class PersistentActor(Generic[S, E]):
         """
         decision = self.__deciding("sends messages")
         target, stored = decision.stored(call)
-        self._entity.check_lane(target)
+        self._entity.check_channel(target)
         if len(decision.sends) >= _SENDS_MAX:
             raise ValueError(
                 f"One command can send at most {_SENDS_MAX} messages. Split the work into several commands."

@@ -11,7 +11,7 @@ __all__ = ["BUILT_IN", "built_in_type"]
 
 BUILT_IN: Final = {
     "actorkit.debounce": ("actorkit.limits.debounce", "Debouncer"),
-    "actorkit.limit": ("actorkit.limits.gate", "Gate"),
+    "actorkit.limit": ("actorkit.limits.entity", "LimitEntity"),
     "actorkit.schedule": ("actorkit.schedules.schedule", "Schedule"),
     "actorkit.schedules": ("actorkit.schedules.declared", "Catalog"),
 }

@@ -16,7 +16,7 @@ from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 
 if TYPE_CHECKING:
     import asyncio
@@ -102,7 +102,7 @@ class Call(Coroutine[Any, Any, R]):
         "command_id",
         "deadline",
         "deadline_s",
-        "driver",
+        "fence",
         "future",
         "handler",
         "key",
@@ -147,7 +147,7 @@ class Call(Coroutine[Any, Any, R]):
         """The call's id: given once, however often the call is sent."""
         self.order = 0
         """Grows with each call that enters its region."""
-        self.driver: tuple[int, int] | None = None
+        self.fence: tuple[int, int] | None = None
         """The shard of the run whose step this is, if any, and the epoch since which the run's node has owned it."""
         self.remote: RemoteCaller | None = None
         """``None`` for a call that was made on this node."""

@@ -12,11 +12,11 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from actorkit._compat.declarations import as_plain_handler
 from actorkit.call_context import capture
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler, Kind
+from actorkit.persistence.deprecated_declarations import as_plain_handler
 
 if TYPE_CHECKING:
     import asyncio

@@ -17,13 +17,13 @@ from actorkit.errors import DeclarationError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.protocols import EventPage, NewEvent, StoredEvent
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.commands import HandlerDeclaration
-from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import Event
-from actorkit.persistence.forms import Form, form_of, stored_form
-from actorkit.persistence.origins import ORIGIN_NAMES, Deleted, EntityCodec, origin_appliers
 from actorkit.persistence.published import Published
-from actorkit.persistence.signatures import Signature
 from actorkit.persistence.state import State
+from actorkit.persistence.stream_starts import STREAM_START_NAMES, Deleted, EntityCodec, stream_start_appliers
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.schemas import Schema, encode_schema, schema_of
+from actorkit.serialization.signatures import Signature
 
 __all__ = ["NO_EVENT", "EntityType", "entity_type_of", "state_and_events"]
 
@@ -56,7 +56,7 @@ class EntityType:
         self._check_state(cls, state, events)
         self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
         self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
-        self.appliers = state.appliers | origin_appliers(state, self.state_encoding)
+        self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies each event, the built-in ones included."""
         self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
         """The stored name, the version and the applier of each event that a command may emit."""
@@ -108,23 +108,23 @@ class EntityType:
             ) from error
 
     @cached_property
-    def forms(self) -> dict[str, Form]:
+    def forms(self) -> dict[str, Schema]:
         """The forms of its events as they are stored, by their names; and what its methods take, give and publish,
         by theirs with a dot before it, where another release could misread that."""
         methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published
-        sent = {f".{name}": form_of(each.as_record()) for name, each in methods.items() if each.is_coded}
-        return sent | {name: form_of(event) for name, event in self.codec.by_name.items()}
+        sent = {f".{name}": schema_of(each.as_record()) for name, each in methods.items() if each.depends_on_schema}
+        return sent | {name: schema_of(event) for name, event in self.codec.by_name.items()}
 
     @cached_property
-    def stored_forms(self) -> dict[str, str]:
+    def encoded_schemas(self) -> dict[str, str]:
         """The text that the journal stores for each of ``forms``."""
-        return {name: stored_form(form) for name, form in self.forms.items()}
+        return {name: encode_schema(form) for name, form in self.forms.items()}
 
     @cached_property
-    def command_forms(self) -> list[tuple[str, str]]:
+    def command_schemas(self) -> list[tuple[str, str]]:
         """The stored name and the form of each command."""
         return [
-            (name, stored_form(form_of(handler.signature.as_record())))
+            (name, encode_schema(schema_of(handler.signature.as_record())))
             for name, handler in sorted(self.by_stored_name.items())
             if handler.kind == "command"
         ]
@@ -150,7 +150,7 @@ class EntityType:
         if not is_uniform and _DELETED_KIND in kinds:
             start = len(kinds) - 1 - kinds[::-1].index(_DELETED_KIND)
             sequences, kinds, payloads = sequences[start:], kinds[start:], payloads[start:]
-        if sequences[0] > after + 1 and kinds[0][0] in ORIGIN_NAMES:
+        if sequences[0] > after + 1 and kinds[0][0] in STREAM_START_NAMES:
             after = sequences[0] - 1
         if list(sequences) != list(range(after + 1, after + 1 + len(sequences))):
             before, sequence = next(pair for pair in enumerate(sequences, after) if pair[1] != pair[0] + 1)

@@ -34,17 +34,17 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Appended, AppendResult, Feature, Fenced, Gone, Lane, Refused
 from actorkit.logs import here
 from actorkit.persistence.calls import Call
-from actorkit.persistence.deciding import Decision, without_frames
+from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
-from actorkit.persistence.gate import Answer
+from actorkit.persistence.deduplication import ResentCalls, first_answer
 from actorkit.persistence.keys import Keys, Recalled
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
-from actorkit.persistence.origins import DELETED
+from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
 from actorkit.persistence.recovery import Recovery
-from actorkit.persistence.repetitions import Repetitions, first_answer
 from actorkit.persistence.services import EntityServices, ShardOwnership
 from actorkit.persistence.snapshots import append_digest, next_snapshot
+from actorkit.persistence.stream_starts import DELETED
 
 __all__ = ["Entity"]
 
@@ -75,7 +75,7 @@ class Entity:
     sequence: int = 0
     time_us: int = 0
     keys: Keys | None = None
-    repetitions: Repetitions | None = None
+    repetitions: ResentCalls | None = None
     has_keys: bool = True
     """False if the journal had no idempotency key of it when it was opened."""
     answers: list[Answer] | deque[Answer] | None = None
@@ -117,8 +117,8 @@ class Entity:
     def may_use(self, feature: Feature) -> bool:
         return self.services.features.may_try(feature)
 
-    def check_lane(self, target: str) -> None:
-        self.services.check_lane(self.shard.number, self.stream, target)
+    def check_channel(self, target: str) -> None:
+        self.services.check_channel(self.shard.number, self.stream, target)
 
     # ---------------------------------------------------------------------------------------------------------- handle
 
@@ -150,7 +150,7 @@ class Entity:
             return True
         if call.handler.kind == "query":
             return self.decide(call)
-        if call.driver is not None and not self._accepts_driver(call, *call.driver):
+        if call.fence is not None and not self._accepts_driver(call, *call.fence):
             call.fail(Unavailable(self.stream, "the calling workflow run has moved to another node"))
             return True
         if (call.key is not None or call.attempt > 1) and (recalled := self._recall(call)) != "new":
@@ -202,7 +202,7 @@ class Entity:
     async def _look_up(self) -> None:
         # It may have ended before this task has begun.
         if not self.ended and self.waiting is not None:
-            self.repetitions = self.repetitions or Repetitions(self.services, self.stream)
+            self.repetitions = self.repetitions or ResentCalls(self.services, self.stream)
             await self.repetitions.look_up(self.waiting, self.sequence)
             self.go_on()
 
@@ -376,8 +376,8 @@ class Entity:
         call, events, forms = decision.call, decision.events, self.services.forms
         time_us = self.time_us = decision.time_us
         stamp = self.services.stamps.next(time_us)
-        if forms.lowered:
-            forms.check_lowered(self.pid.type, events)
+        if forms.downcast:
+            forms.check_downcast(self.pid.type, events)
         lanes: tuple[Lane, ...] = ()
         if decision.sends and (wall_us := self.services.clock.wall_us()) < time_us:
             # The clock has been set back, and messages do not wait for the entity's time.
@@ -445,7 +445,7 @@ class Entity:
             if append.sends or append.reminders or append.run is not None:
                 services.decided(append, result)
             if append.forms:
-                services.forms.are_stored(append)
+                services.forms.mark_stored(append)
         elif type(result) is Gone and not self.ended and not append.events:
             # The message has been handled before, as it turns out, and nothing has come of it this time.
             answer.durable = True

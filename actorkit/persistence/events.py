@@ -26,9 +26,9 @@ from actorkit.errors import (
     UnknownEventVersion,
     ValueTooLarge,
 )
-from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.persistence.meaning import altered
-from actorkit.persistence.models import loaded
+from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.serialization.models import loaded
+from actorkit.serialization.values import find_alteration
 
 __all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
 
@@ -257,7 +257,7 @@ class EventCodec:
         try:
             lowered = msgspec.msgpack.encode(downcaster(msgspec.msgpack.decode(payload, type=dict[str, Any])))
             kept = self.decode(event.event_name, version, lowered)
-            why = altered(event, kept)
+            why = find_alteration(event, kept)
         except Exception as error:
             raise DeclarationError(
                 f"{repr(event)[:100]} cannot be stored in version {version}, because its @downcasts function failed: "

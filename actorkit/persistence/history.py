@@ -15,14 +15,14 @@ from actorkit.errors import VersionNotReached
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
-from actorkit.persistence import models
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.model_types import is_model
-from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import recover
-from actorkit.persistence.sealed import with_sealed_hidden
-from actorkit.persistence.untyped import restored
+from actorkit.persistence.stream_starts import STREAM_START_NAMES
+from actorkit.serialization import models
+from actorkit.serialization.model_types import is_model
+from actorkit.serialization.sealed import with_sealed_hidden
+from actorkit.serialization.untyped import restored
 
 __all__ = ["HistoryEntry", "Past", "plain", "read_history", "read_past"]
 
@@ -127,7 +127,7 @@ async def _start_after_removal(store: Store, stream: str) -> int:
     first = await store.read_stream(stream, after=0, limit=1)
     if not first or first[0].sequence == 1:
         return 0
-    return first[0].sequence if first[0].type in ORIGIN_NAMES else await newest_origin(store, stream, None, None)
+    return first[0].sequence if first[0].type in STREAM_START_NAMES else await newest_origin(store, stream, None, None)
 
 
 def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: Callable[[Any], Any]) -> HistoryEntry:

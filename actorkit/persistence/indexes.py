@@ -20,8 +20,8 @@ from uuid import UUID
 import msgspec
 
 from actorkit.errors import DeclarationError
-from actorkit.persistence.model_types import storable
-from actorkit.persistence.models import info_of
+from actorkit.serialization.model_types import storable
+from actorkit.serialization.models import info_of
 
 __all__ = ["NOTHING_INDEXED", "Declared", "Index", "IndexedField", "by", "by_range", "by_window", "declared_indexes"]
 

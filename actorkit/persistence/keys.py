@@ -80,7 +80,7 @@ class Keys:
 
     def recall(self, call: Call[Any], key: str) -> Recalled | None:
         """Says from memory whether the call has come before. ``None`` means that its key must be looked up."""
-        if call.driver is not None and call.attempt == 1:
+        if call.fence is not None and call.attempt == 1:
             # A workflow step says itself when it may have come before.
             return "new"
         found = self.pending.get(key) or self.known.get(key)
@@ -90,7 +90,7 @@ class Keys:
         elif found != "new":
             return found
         limit = self._services.settings.keys_max
-        if not limit or call.driver is not None or (self._count is not None and self._count < limit):
+        if not limit or call.fence is not None or (self._count is not None and self._count < limit):
             return "new"
         if not self._is_counted:
             return None
@@ -102,7 +102,7 @@ class Keys:
         self.pending[key] = outcome
         if key in self.known:
             self.known[key] = outcome
-        if self._count is not None and call.driver is None:
+        if self._count is not None and call.fence is None:
             self._count += 1
         if self._fingerprints is not None:
             services, settings = self._services, self._services.settings
@@ -133,10 +133,10 @@ class Keys:
             if key in pending:
                 # It may be stored, and so leave ``pending``, just after the read has missed it.
                 known[key] = pending[key]
-            elif call.driver is None or call.attempt > 1:
+            elif call.fence is None or call.attempt > 1:
                 known[key] = "new"
                 # The keys of steps never expire.
-                wanted.append((stream, key, since_us if call.driver is None else 0))
+                wanted.append((stream, key, since_us if call.fence is None else 0))
         return wanted
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:

@@ -18,7 +18,7 @@ from actorkit.journal.protocols import Settlement
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_stored_call
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 
 __all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", "posted_call", "settlements_of"]
 

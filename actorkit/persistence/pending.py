@@ -10,9 +10,9 @@ from typing import Final
 from actorkit.errors import PendingCallMismatch
 from actorkit.journal.protocols import KeptStore, Row, Store
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.messages import BUILT_IN_COMMANDS, POSTED
 from actorkit.persistence.records import StoredCall, decode_stored_call
+from actorkit.serialization.encoding import UNDECODABLE
 
 __all__ = ["check_pending", "commands_digest"]
 
@@ -32,7 +32,7 @@ _OTHER_PARAMETERS: Final = (
 
 def commands_digest(types: Iterable[EntityType]) -> str:
     """Changes whenever a program's commands or their parameters do."""
-    return blake2b(repr([(each.name, each.command_forms) for each in types]).encode(), digest_size=8).hexdigest()
+    return blake2b(repr([(each.name, each.command_schemas) for each in types]).encode(), digest_size=8).hexdigest()
 
 
 async def check_pending(store: Store, declared: Mapping[str, EntityType | None]) -> None:

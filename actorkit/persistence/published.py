@@ -16,10 +16,10 @@ import msgspec
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
-from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
-from actorkit.persistence.model_types import storable
-from actorkit.persistence.signatures import hints_of
+from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.serialization.model_types import storable
+from actorkit.serialization.signatures import hints_of
 
 __all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
 
@@ -122,9 +122,9 @@ class Published(Generic[A, R]):
             raise ValueError(f"The data is not a valid published value of {self.name}: {error}") from error
 
     @property
-    def is_coded(self) -> bool:
+    def depends_on_schema(self) -> bool:
         """See ``Encoding``."""
-        return self._encoding.is_coded
+        return self._encoding.depends_on_schema
 
     def as_record(self) -> type[msgspec.Struct]:
         """All that is published: as ``Signature.as_record`` of a method without arguments."""

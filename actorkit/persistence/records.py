@@ -13,7 +13,7 @@ import msgspec
 
 from actorkit.errors import Rejected
 from actorkit.ids import Origin, Trace
-from actorkit.persistence.untyped import restored, tagged
+from actorkit.serialization.untyped import restored, tagged
 
 __all__ = [
     "CommandOutcome",

@@ -19,8 +19,8 @@ from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.origins import DELETED, ORIGIN_NAMES
 from actorkit.persistence.snapshots import restore_state
+from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 
 __all__ = ["Recovery", "recover"]
 
@@ -94,7 +94,7 @@ async def _check_not_removed(store: Store, stream: str, version: int | None) -> 
     if origin := await newest_origin(store, stream, None, None):
         first = await store.read_stream(stream, after=0, limit=1)
         if first and first[0].sequence > 1:
-            known = first[0].sequence if first[0].type in ORIGIN_NAMES else origin
+            known = first[0].sequence if first[0].type in STREAM_START_NAMES else origin
             if version is None or version < known:
                 raise _removed(stream, version, known)
 
@@ -135,7 +135,7 @@ async def _replay(
             if (
                 max_sequence is not None
                 and page.sequences[0] > recovery.sequence + 1
-                and page.kinds[0][0] in ORIGIN_NAMES
+                and page.kinds[0][0] in STREAM_START_NAMES
             ):
                 if page.sequences[0] > max_sequence:
                     raise _removed(stream, max_sequence, page.sequences[0])

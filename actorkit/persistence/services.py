@@ -16,7 +16,7 @@ from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.key_reads import KeyReads
-from actorkit.persistence.known_forms import KnownForms
+from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
@@ -92,7 +92,7 @@ class EntityServices:
     """(shard, entity type, name of the published method, entity id, sequence, value or ``None``)"""
     decided: Callable[[Append, Appended], None]
     """Called when an append with messages, reminders or a note of a run is stored."""
-    check_lane: Callable[[int, str, str], None]
+    check_channel: Callable[[int, str, str], None]
     """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
     fatal: Callable[[JournalFailed], None]
     counters: Counters
@@ -107,7 +107,7 @@ class EntityServices:
     """The members of the cluster as this node sees them. Declared schedules read their labels."""
     drivers: dict[int, int] = field(default_factory=dict[int, int])
     """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
-    forms: KnownForms = field(default_factory=KnownForms)
+    forms: KnownSchemas = field(default_factory=KnownSchemas)
     stamps: Stamps = field(default_factory=Stamps)
     states_bytes: int = 0
     """The size of the states of all entities in memory, about, as they are stored."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit._compat.settings import RetiredPersistenceSettings
+from actorkit._util.retired_settings import RetiredPersistenceSettings
 
 __all__ = ["PersistenceSettings"]
 

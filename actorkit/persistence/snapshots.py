@@ -15,11 +15,11 @@ import msgspec
 
 from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.encoding import UNDECODABLE, encoder_of
-from actorkit.persistence.fingerprint import fingerprint
-from actorkit.persistence.meaning import altered, shared
-from actorkit.persistence.models import dumped, loaded
 from actorkit.persistence.state import State
+from actorkit.serialization.encoding import UNDECODABLE, encoder_of
+from actorkit.serialization.fingerprint import fingerprint
+from actorkit.serialization.models import dumped, loaded
+from actorkit.serialization.values import find_alteration, find_shared_object
 
 __all__ = [
     "OTHER_CODE",
@@ -91,7 +91,9 @@ def _unencodable_field(state: Any) -> str:
 
 def not_given_again(state: Any, encoded: bytes) -> str | None:
     """Says which part of the state its bytes do not give again; ``None``: they give all of it."""
-    return altered(state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)) or shared(state)
+    return find_alteration(
+        state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)
+    ) or find_shared_object(state)
 
 
 def encode_snapshot(

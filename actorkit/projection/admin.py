@@ -68,7 +68,7 @@ def rows_of(table: sa.Table, state: sa.Row[Any]) -> tuple[sa.ColumnElement[bool]
 
 
 def _tables(db: sa.Connection, state: sa.Row[Any]) -> dict[str, str]:
-    """Returns a version's tables, each with the projection that release 7f5fd7a let it share the table with."""
+    """Returns a version's tables, each with the projection that release 0.1.1 let it share the table with."""
     dialect, others = db.dialect.name, owners(db, besides=state.name)
     names = [versioned_name(dialect, table, state.version) for table in state.tables]
     return {name: others.get(folded(dialect, name), ("", 0))[0] for name in names}

@@ -15,11 +15,11 @@ from uuid import UUID
 import msgspec
 import sqlalchemy as sa
 
-from actorkit.persistence.model_types import storable
-from actorkit.persistence.models import dumped, loaded_from_json
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.names import index_name, versioned_name
 from actorkit.projection.table import Table
+from actorkit.serialization.model_types import storable
+from actorkit.serialization.models import dumped, loaded_from_json
 
 __all__ = ["Columns", "is_text"]
 
@@ -103,7 +103,7 @@ class Columns:
         """The base type of each field that has one, and whether it may be ``None``."""
         self._literals: dict[str, set[Any]] = {}
         self.convertible: dict[str, str] = {}
-        """The base type's name for each field that 7f5fd7a stored as JSON, and that now gets a plain column."""
+        """The base type's name for each field that 0.1.1 stored as JSON, and that now gets a plain column."""
         columns = [self._column(name, hints[name]) for name in table.__struct_fields__]
         self.datetimes = [name for name, (type_, _) in self._plain.items() if type_ is datetime]
         self._decimals = [name for name, (type_, _) in self._plain.items() if type_ is Decimal and dialect == "sqlite"]
@@ -214,7 +214,7 @@ def _members(declared: Any) -> Iterator[tuple[Any, Any]]:
 
 
 def _was_plain(declared: Any) -> bool:
-    """True if release 7f5fd7a gave this type a plain column."""
+    """True if release 0.1.1 gave this type a plain column."""
     members = get_args(declared) if get_origin(declared) in (Union, types.UnionType) else (declared,)
     wanted = [member for member in members if member is not type(None)]
     return len(wanted) == 1 and _type_of(wanted[0]) is not None

@@ -31,7 +31,7 @@ class Cursor(NamedTuple):
 
     position: int
     digest: str = ""
-    """``position:hash`` of a consumed record. Release 7f5fd7a moves cursors without it, so it may be missing or old."""
+    """``position:hash`` of a consumed record. Release 0.1.1 moves cursors without it, so it may be missing or old."""
     epoch: int = 0
     stamp: int = 0
     anchor: str = ""

@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded
-from actorkit.persistence.origins import Deleted
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.columns import is_text
 from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, is_passing
 from actorkit.projection.names import versioned_name

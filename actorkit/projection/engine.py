@@ -7,9 +7,9 @@ from typing import Any, Final
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
+from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
-from actorkit.journal.dsn import PasswordSource, postgres_body
 
 __all__ = ["engine_of"]
 
@@ -20,7 +20,7 @@ _LOCKED_MAX_S: Final = 30.0
 def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngine:
     """Makes an engine from a URL like a journal's. Raises ``ConfigurationError`` for an unsupported database."""
     if postgres_body(url) is not None:
-        from actorkit.journal.postgres.engine import create_engine
+        from actorkit._postgres.engine import create_engine
 
         return create_engine(url, password=password)
     scheme, separator, rest = url.partition("://")

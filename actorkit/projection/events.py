@@ -14,8 +14,8 @@ from actorkit.errors import DeclarationError
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.sharding.region import declared_types
 
 __all__ = ["Cause", "EventHandler", "FailedEvent", "Sources", "cause_of", "handlers_of", "on"]

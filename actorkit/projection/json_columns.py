@@ -1,6 +1,6 @@
-"""SQL that reads the columns which release 7f5fd7a stored as JSON, such as those of ``Literal`` fields. Pure.
+"""SQL that reads the columns which release 0.1.1 stored as JSON, such as those of ``Literal`` fields. Pure.
 
-These columns keep their stored form, because a 7f5fd7a process may still read and write them. Views and queries convert
+These columns keep their stored form, because a 0.1.1 process may still read and write them. Views and queries convert
 their values to the base type.
 """
 

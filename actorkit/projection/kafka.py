@@ -14,12 +14,12 @@ from aiokafka.errors import KafkaError, MessageSizeTooLargeError, RecordListTooL
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
-from actorkit.persistence import models
 from actorkit.persistence.events import Event
 from actorkit.projection.events import EventHandler, FailedEvent, Sources, cause_of, handlers_of
 from actorkit.projection.outputs import Output, by_stream
 from actorkit.projection.projection import AtLeastOnce
 from actorkit.projection.settings import ProjectionSettings
+from actorkit.serialization import models
 
 __all__ = ["CloudEvent", "KafkaSink"]
 

@@ -53,7 +53,7 @@ STATE: Final = sa.Table(
 
 ``tables`` has the names of its views, ``events`` the events that any release of it handles, and ``journal`` a
 ``Followed``. ``state`` is ``filling``, ``complete`` or ``paused``. ``problem`` is the last one that a process reported.
-``json_columns`` has the base types of the columns in ``json_columns.py``; NULL if only 7f5fd7a has run the version.
+``json_columns`` has the base types of the columns in ``json_columns.py``; NULL if only 0.1.1 has run the version.
 """
 KEEPS_ROWS: Final = "!keeps-rows"
 """Among the ``events`` of a version that decides for itself what a deletion does to its rows."""
@@ -103,7 +103,7 @@ _PASSING_IN_SQLITE: Final = frozenset({5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
 class Followed(NamedTuple):
     """The value of the column ``journal``.
 
-    Release 7f5fd7a stops when that column is neither empty nor its journal's id. So the marks that must stop it too are
+    Release 0.1.1 stops when that column is neither empty nor its journal's id. So the marks that must stop it too are
     stored there, and its own ``projection rebuild`` clears them.
     """
 
@@ -112,7 +112,7 @@ class Followed(NamedTuple):
     stopped: str = ""
     """The reason why it is stopped until it is rebuilt."""
     excludes_old: bool = False
-    """True if release 7f5fd7a would write the tables wrongly."""
+    """True if release 0.1.1 would write the tables wrongly."""
 
     @classmethod
     def parse(cls, text: str) -> Followed:

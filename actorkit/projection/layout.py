@@ -174,7 +174,7 @@ def _objects(db: sa.Connection, names: Collection[str]) -> dict[str, tuple[str, 
 def _check_names(db: sa.Connection, output: Output, versions: Sequence[Any], row: sa.Row[Any] | None) -> set[str]:
     """Refuses the names of views and tables that are taken. Returns the names of the tables that exist."""
     shown = {name for each in versions if each.shown for name in each.tables}
-    # Release 7f5fd7a did not list a table that was added without a new version.
+    # Release 0.1.1 did not list a table that was added without a new version.
     listed = () if row is None else output.tables if row.json_columns is None else row.tables
     wanted = [(view, "view", view in shown) for view in output.tables]
     wanted += [(table.name, "table", view in listed) for view, table in output.tables.items()]
@@ -281,7 +281,7 @@ def _missing_indexes(
             index = sa.Index(name, *map(sa.literal_column, parts))
             table.to_metadata(sa.MetaData()).append_constraint(index)
         elif output.names_indexes:
-            # Release 7f5fd7a named the index without a hash.
+            # Release 0.1.1 named the index without a hash.
             old = "_".join((table.name, *columns))
             if any(found == ("index", table.name) for found in _objects(db, [old]).values()):
                 continue

@@ -26,7 +26,7 @@ _STEPS: Final = {
         "CREATE TABLE actorkit_projection_schema (version INTEGER NOT NULL, PRIMARY KEY (version))",
     ),
 }
-"""The statements that lead to each version. Version 1 is the unversioned schema of release 7f5fd7a."""
+"""The statements that lead to each version. Version 1 is the unversioned schema of release 0.1.1."""
 SCHEMA_VERSION: Final = max(_STEPS)
 
 

@@ -61,7 +61,7 @@ class Output(ABC):
 
     @property
     def excludes_old(self) -> bool:
-        """True if release 7f5fd7a would write its tables wrongly."""
+        """True if release 0.1.1 would write its tables wrongly."""
         return self.ordered
 
     def store_as_json(self, columns: Collection[str]) -> None:  # noqa: B027 - most outputs have nothing convertible

@@ -11,10 +11,10 @@ from typing import Any, Final, Protocol, Self
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
+from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
-from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.standby import StandbyStore
 from actorkit.journal.urls import journal_from_url
@@ -138,7 +138,7 @@ class Projections:
                     await prepare(self._source.store, self._progress[output.name], output)
                 return
             except (SQLAlchemyError, OSError):
-                # A lock may time out, and release 7f5fd7a creates tables without taking one.
+                # A lock may time out, and release 0.1.1 creates tables without taking one.
                 if attempt == _STARTS:
                     raise
                 await asyncio.sleep(0.1 * attempt)

@@ -21,8 +21,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit.errors import JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import stamp_of
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.cursors import digest_of
 from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.health import WAITS, Health, ProjectionStopped, first_line

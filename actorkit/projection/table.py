@@ -15,7 +15,7 @@ from msgspec import field
 
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
-from actorkit.persistence.origins import Deleted
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import EventHandler, handlers_of
 
 __all__ = ["DeletedKey", "Table", "deletes_rows", "key"]

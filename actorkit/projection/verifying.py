@@ -22,16 +22,16 @@ from actorkit.ids import shard_of
 from actorkit.journal.listing import all_streams
 from actorkit.journal.protocols import Store
 from actorkit.journal.removal import newest_origin
-from actorkit.persistence import models
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
-from actorkit.persistence.meaning import canonical
 from actorkit.projection.columns import Columns
 from actorkit.projection.events import Sources, cause_of
 from actorkit.projection.health import stored_problem
 from actorkit.projection.kept import CURSOR, LETTER, WAITING
 from actorkit.projection.layout import json_columns_of
 from actorkit.projection.table import DeletedKey, Table, deletes_rows
+from actorkit.serialization import models
+from actorkit.serialization.values import canonical
 
 __all__ = ["verify_table"]
 

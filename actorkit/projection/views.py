@@ -61,7 +61,7 @@ def show(db: sa.Connection, name: str, version: int) -> None:
 
 
 def drop_views(db: sa.Connection, name: str, views: Collection[str]) -> None:
-    """Drops views of a projection, except those that release 7f5fd7a let it share with another."""
+    """Drops views of a projection, except those that release 0.1.1 let it share with another."""
     shared = owners(db, besides=name)
     for view in views:
         if folded(db.dialect.name, view) not in shared:

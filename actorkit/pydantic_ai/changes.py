@@ -13,8 +13,8 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import HoldRun
-from actorkit.persistence.untyped import restored
 from actorkit.pydantic_ai.values import UNREADABLE, UNWRITABLE, Reader, Writer
+from actorkit.serialization.untyped import restored
 from actorkit.workflow.memory import ATOMS, Memory, Place, Snapshot, all_contents, class_of, is_same, overwrite
 from actorkit.workflow.requests import fingerprint
 

@@ -14,7 +14,7 @@ from typing import Any, cast
 from pydantic_ai import RunContext
 
 from actorkit.pydantic_ai.changes import stored_changes
-from actorkit.workflow.execution import Execution
+from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.memory import Snapshot
 
 __all__ = ["Watch", "shared_variables", "take_changes", "watching"]
@@ -28,7 +28,7 @@ def shared_variables(ctx: RunContext[Any]) -> dict[str, object]:
 class Watch:
     """The changes to one object that no outcome holds yet. Steps that are open at the same time share it."""
 
-    def __init__(self, execution: Execution, name: str, value: object) -> None:
+    def __init__(self, execution: FunctionExecution, name: str, value: object) -> None:
         self._execution = execution
         self._variables = [(name, value)]
         self._snapshot: Snapshot | None = None
@@ -67,7 +67,7 @@ class Watch:
         self._told = self._execution.told
 
 
-async def take_changes(execution: Execution, watches: list[Watch]) -> list[bytes]:
+async def take_changes(execution: FunctionExecution, watches: list[Watch]) -> list[bytes]:
     """Returns the changes for the outcome of the calling attempt, which must end next."""
     if not watches:
         return []
@@ -82,7 +82,7 @@ async def take_changes(execution: Execution, watches: list[Watch]) -> list[bytes
 
 
 @contextmanager
-def watching(execution: Execution, variables: Mapping[str, object]) -> Generator[list[Watch]]:
+def watching(execution: FunctionExecution, variables: Mapping[str, object]) -> Generator[list[Watch]]:
     """Gives one step the watches of those variables that hold data."""
     known = cast("dict[tuple[str, int], Watch]", execution.attached.setdefault(Watch, {}))
     watches = {

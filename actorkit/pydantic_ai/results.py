@@ -17,8 +17,8 @@ from pydantic import BaseModel, ConfigDict, TypeAdapter
 from pydantic_ai import BinaryContent, FileUrl, ToolReturn, UploadedFile, UserError
 from pydantic_ai.durable_exec import DurabilityCodec
 
-from actorkit.persistence.untyped import restored
 from actorkit.pydantic_ai.values import UNREADABLE, Reader, Writer
+from actorkit.serialization.untyped import restored
 from actorkit.workflow.memory import Memory, class_of
 
 __all__ = ["Codec", "as_sent", "originals_of", "unstorable", "with_originals"]

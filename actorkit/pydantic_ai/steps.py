@@ -19,10 +19,10 @@ from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
 from actorkit.workflow.closures import closure_call, result_encoding
-from actorkit.workflow.execution import Execution, Failed, current_execution
+from actorkit.workflow.execution import Failed, FunctionExecution, current_execution
 from actorkit.workflow.failures import permanent_cause
-from actorkit.workflow.outcomes import Request, checked_refusal, stored_refusal
-from actorkit.workflow.run import digest_of
+from actorkit.workflow.outcomes import Request, decode_rejection, encode_checked_rejection
+from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.scope import current_attempt
 from actorkit.workflow.threads import in_thread
 
@@ -54,7 +54,7 @@ async def run_step(
     return cast("T", await step.future)
 
 
-def this_execution() -> Execution:
+def this_execution() -> FunctionExecution:
     """Returns the execution of the calling workflow function. Raises ``RuntimeError`` if there is none."""
     execution = current_execution()
     if execution is None:
@@ -93,7 +93,7 @@ async def run_operation(
     return json.loads(result)
 
 
-async def _changed(execution: Execution, variables: Mapping[str, object], stored: bytes) -> bytes:
+async def _changed(execution: FunctionExecution, variables: Mapping[str, object], stored: bytes) -> bytes:
     """Makes a step's changes to ``variables``, if any are given. Returns its result, or raises its rejection."""
     end = msgspec.msgpack.decode(stored.removeprefix(_WITH_CHANGES), type=_WithChanges)
     try:
@@ -104,7 +104,7 @@ async def _changed(execution: Execution, variables: Mapping[str, object], stored
         execution.ending = Failed(error)
         await execution.loop.create_future()
     if end.rejection:
-        raise stored_refusal(end.rejection)
+        raise decode_rejection(end.rejection)
     return end.result
 
 
@@ -129,7 +129,9 @@ class _Operation:
             result = await self._result()
         except Rejected as rejection:
             if changes := await take_changes(self._execution, self._watches):
-                return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, b"", checked_refusal(rejection)))
+                return _WITH_CHANGES + msgspec.msgpack.encode(
+                    _WithChanges(changes, b"", encode_checked_rejection(rejection))
+                )
             raise
         changes = await take_changes(self._execution, self._watches)
         return _WITH_CHANGES + msgspec.msgpack.encode(_WithChanges(changes, result)) if changes else result

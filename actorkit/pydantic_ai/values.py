@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from pydantic import BaseModel
 
-from actorkit.persistence.untyped import tagged
+from actorkit.serialization.untyped import tagged
 from actorkit.workflow.memory import ATOMS, Memory, Place, all_contents, class_of, overwrite
 
 __all__ = ["UNREADABLE", "UNWRITABLE", "Reader", "Writer"]

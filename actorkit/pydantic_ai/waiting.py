@@ -15,7 +15,7 @@ from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter
 from pydantic_core import to_json
 
 from actorkit.pydantic_ai.steps import run_operation
-from actorkit.workflow.run import current_run
+from actorkit.workflow.run_context import current_run
 
 __all__ = ["Answer", "SignalWaiter"]
 

@@ -16,9 +16,9 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
-from actorkit.persistence.known_forms import modules_of
-from actorkit.persistence.origins import ORIGIN_NAMES
+from actorkit.persistence.known_schemas import modules_of
 from actorkit.persistence.records import Metadata, decode_metadata
+from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.values import decoded, microseconds_of, time_of
@@ -184,7 +184,7 @@ async def read_timeline(
 
 async def _has_state(store: Store, record: Recorded) -> bool:
     """False if the record replaces the state, and the event before it is gone."""
-    if record.type not in ORIGIN_NAMES:
+    if record.type not in STREAM_START_NAMES:
         return True
     found = await store.read_stream(record.stream, after=record.sequence - 2, limit=1)
     return bool(found) and found[0].sequence < record.sequence

@@ -8,9 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.persistence.history import plain
-from actorkit.persistence.sealed import Sealed
 from actorkit.persistence.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
+from actorkit.serialization.sealed import Sealed
 
 __all__ = ["CHANGES_MAX", "STATE_MAX_BYTES", "FieldChange", "field_changes", "members", "size_of"]
 

@@ -22,7 +22,7 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import TraceEvent, TraceNode, stored_node, unhandled_nodes
 from actorkit.queries.unseen import has_archived, has_removed
-from actorkit.workflow.records import Rewound, Signalled
+from actorkit.workflow.state import Rewound, Signalled
 
 __all__ = [
     "DEPTH_MAX",

@@ -12,18 +12,18 @@ from actorkit.errors import EventError
 from actorkit.journal.browsing import PendingRow
 from actorkit.journal.protocols import Recorded, RefusedCall
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.queries.values import decoded, time_of
-from actorkit.workflow.history import RunHistory
-from actorkit.workflow.outcomes import decode_outcomes, stored_refusal
-from actorkit.workflow.records import Began, Ended, NotUndone, Rewound, RunHeld, Signalled, Superseded, Told, Waits
+from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.outcomes import decode_outcomes, decode_rejection
+from actorkit.workflow.state import Began, Ended, NotUndone, Rewound, RunHeld, Signalled, Superseded, Told, Waits
 
 __all__ = ["TraceEvent", "TraceNode", "stored_node", "unhandled_nodes"]
 
 _FIELDS_MAX_BYTES: Final = 4_096
-_run_codec: Final = entity_type_of(RunHistory).codec
+_run_codec: Final = entity_type_of(RunEntity).codec
 
 Via = Literal["call", "message", "reminder", "step", "run"]
 
@@ -168,7 +168,7 @@ def _summary(event: object) -> dict[str, Any] | None:
         case NotUndone(step=step, why=why):
             return {"step": step, "why": why}
         case Ended(refusal=refusal) if refusal:
-            return {"rejection": str(stored_refusal(refusal))}
+            return {"rejection": str(decode_rejection(refusal))}
         case Ended(result=result):
             return {"result": _fields(result) if result else None}
         case Deleted():

@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_state
+from actorkit.persistence.stream_starts import STREAM_START_NAMES
 
 __all__ = ["Replayer"]
 
@@ -52,7 +52,7 @@ class Replayer:
             page = await self._store.read_events(stream, after=replay.sequence, limit=limit)
             if not page.sequences:
                 break
-            if page.sequences[0] > replay.sequence + 1 and page.kinds[0][0] in ORIGIN_NAMES:
+            if page.sequences[0] > replay.sequence + 1 and page.kinds[0][0] in STREAM_START_NAMES:
                 # Retention has removed the events before this one, which replaces the state.
                 replay.sequence = page.sequences[0] - 1
                 continue

@@ -12,11 +12,11 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
-from actorkit.persistence.encoding import Encoding, check_size
-from actorkit.persistence.models import validated
-from actorkit.workflow.history import GIVEN_MAX_BYTES
-from actorkit.workflow.records import Phase
-from actorkit.workflow.runner import Runner
+from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.models import validated
+from actorkit.workflow.entity import GIVEN_MAX_BYTES
+from actorkit.workflow.host import RunHost
+from actorkit.workflow.state import Phase
 
 __all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "retry", "rewind", "signal", "terminate"]
 
@@ -24,7 +24,7 @@ _CALLS_AT_ONCE: Final = 100
 _OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 _BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
 
-Action: TypeAlias = Callable[[Runner, PersistenceId], Awaitable[Sequence[str]]]
+Action: TypeAlias = Callable[[RunHost, PersistenceId], Awaitable[Sequence[str]]]
 """Acts on one run, and returns notes for the operator."""
 
 
@@ -38,7 +38,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 async def act_on(
-    runner: Runner, runs: Sequence[PersistenceId], action: Action, *, phases: Collection[str] = ()
+    runner: RunHost, runs: Sequence[PersistenceId], action: Action, *, phases: Collection[str] = ()
 ) -> AsyncIterator[Outcome]:
     """Acts on exactly these runs, and yields an outcome for each. With ``phases``, a run in another phase fails."""
 
@@ -56,14 +56,14 @@ async def act_on(
                 yield Outcome(str(pid), answer)
 
 
-async def retry(runner: Runner, pid: PersistenceId) -> Sequence[str]:
+async def retry(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
     """Resumes a held run with the current code."""
     await _open_phase(runner, pid)
     await runner.tell(pid, "go_on")
     return ()
 
 
-async def cancel(runner: Runner, pid: PersistenceId) -> Sequence[str]:
+async def cancel(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
     """Cancels a run, which compensates its steps."""
     phase = await _open_phase(runner, pid)
     await runner.tell(pid, "cancel")
@@ -72,17 +72,17 @@ async def cancel(runner: Runner, pid: PersistenceId) -> Sequence[str]:
     return ()
 
 
-async def terminate(runner: Runner, pid: PersistenceId, *, reason: str) -> Sequence[str]:
+async def terminate(runner: RunHost, pid: PersistenceId, *, reason: str) -> Sequence[str]:
     """Ends a run without running its code."""
     return [f"not compensated: {each}" for each in await runner.terminate(pid, reason)]
 
 
-async def rewind(runner: Runner, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:
+async def rewind(runner: RunHost, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:
     """Takes a held run back to the point before a step."""
     return [f"dropped {each}" for each in await runner.rewind(pid, step, force=force)]
 
 
-async def signal(runner: Runner, pid: PersistenceId, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
+async def signal(runner: RunHost, pid: PersistenceId, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
     """Sends a value that ``encode_signal`` has made. ``about`` is the digest from the run's wait, or empty."""
     await runner.tell(pid, "signal", name, value, about)
     return ()
@@ -119,14 +119,14 @@ def _signal_class(name: str, workflow: Any) -> type:
     return found.pop()
 
 
-async def _phase(runner: Runner, pid: PersistenceId) -> str:
+async def _phase(runner: RunHost, pid: PersistenceId) -> str:
     phase: str = (await runner.tell(pid, "status")).phase
     if not phase:
         raise Rejected("There is no run of this id.")
     return phase
 
 
-async def _open_phase(runner: Runner, pid: PersistenceId) -> str:
+async def _open_phase(runner: RunHost, pid: PersistenceId) -> str:
     if (phase := await _phase(runner, pid)) not in _OPEN:
         raise Rejected(f"The run has already finished (phase: {phase}).")
     return phase

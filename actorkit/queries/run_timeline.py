@@ -15,22 +15,22 @@ import msgspec
 from actorkit.errors import ConfigurationError, StepFailed
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.persistence.recovery import recover
 from actorkit.queries.entities import stream_types, workflow_names
 from actorkit.queries.values import decoded, time_of
-from actorkit.workflow import records
-from actorkit.workflow.history import RunHistory
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, stored_refusal
-from actorkit.workflow.records import RunState
+from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.workflow import state as records
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
+from actorkit.workflow.state import RunState
 
 __all__ = ["RunEntry", "RunTimeline", "read_run"]
 
 _PAGE_EVENTS: Final = 1_000
 _TURN_BYTES: Final = 4 << 20
 """After decoding this much, other tasks get a turn."""
-_RUNS: Final = entity_type_of(RunHistory)
+_RUNS: Final = entity_type_of(RunEntity)
 _SIGNAL: Final = "signal "
 _CHILD_END: Final = " ends"
 _RELAYED: Final = " relayed"
@@ -263,7 +263,7 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
         if handler == "start" and is_of_run:
             entry.kind, entry.title, entry.status, reply = "child", entry.target, "started", b""
     if refusal:
-        rejection = stored_refusal(refusal)
+        rejection = decode_rejection(refusal)
         # Unlike a rejected step, a failed one may have had its effect.
         has_failed = isinstance(rejection, StepFailed) and entry.kind == "step"
         entry.status, entry.tone = "failed" if has_failed else "rejected", "error"
@@ -302,7 +302,9 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | N
             return RunEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
         case records.Ended() if event.refusal:
             title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
-            return RunEntry("run", title, time, tone="error", error=str(stored_refusal(event.refusal)), metadata=caller)
+            return RunEntry(
+                "run", title, time, tone="error", error=str(decode_rejection(event.refusal)), metadata=caller
+            )
         case records.Ended():
             return RunEntry("run", "Completed", time, tone="ok", stored=event.result)
         case _:

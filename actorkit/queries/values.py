@@ -8,9 +8,9 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from actorkit.persistence.encoding import UNDECODABLE
 from actorkit.persistence.history import plain
-from actorkit.persistence.untyped import restored
+from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.serialization.untyped import restored
 
 __all__ = ["PLACEHOLDER", "decoded", "microseconds_of", "time_of"]
 

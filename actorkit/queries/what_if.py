@@ -13,10 +13,10 @@ from actorkit.errors import ConfigurationError, EventError
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
-from actorkit.persistence.models import validated
-from actorkit.persistence.sealed import Sealed
 from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
+from actorkit.serialization.models import validated
+from actorkit.serialization.sealed import Sealed
 
 __all__ = ["EDITS_MAX", "Edit", "WhatIf", "checked_edits", "what_if"]
 

@@ -121,7 +121,7 @@ class AntiEntropy:
 
     # ---------------------------------------------------------------------------------------------------------- peers
 
-    def peers_are(self, addresses: Iterable[str], now_s: float) -> list[Effect]:
+    def set_peers(self, addresses: Iterable[str], now_s: float) -> list[Effect]:
         """The other nodes. Who is new is asked what it has."""
         wanted = set(addresses)
         for address in [address for address in self._peers if address not in wanted]:

@@ -109,9 +109,9 @@ class Replicator:
 
     # ---------------------------------------------------------------------------------------------------------- others
 
-    def peers_are(self, addresses: Iterable[str]) -> None:
+    def set_peers(self, addresses: Iterable[str]) -> None:
         """Takes the addresses of all other nodes that can be reached."""
-        self._do(self._core.peers_are(addresses, self._clock.lease_s()))
+        self._do(self._core.set_peers(addresses, self._clock.lease_s()))
 
     def connected(self, address: str) -> None:
         self._do(self._core.connected(address, self._clock.lease_s()))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit._compat.settings import RetiredReadModelSettings
+from actorkit._util.retired_settings import RetiredReadModelSettings
 
 __all__ = ["ReadModelSettings"]
 

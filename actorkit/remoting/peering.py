@@ -127,7 +127,7 @@ class Peering:
             timer.cancel()
         self._timers.clear()
         for route in self.routes.values():
-            if route.outbox:
+            if route.send_queue:
                 self._discard(route)
                 self._upper.tell(Unreachable(route.address, "this node is stopping"))
         if self._tasks:
@@ -143,14 +143,14 @@ class Peering:
             # Nothing is accepted now, but once the wait is over it is tried again.
             route.wanted = True
             accepted = False
-        elif not route.outbox.size_bytes and self._sent_promptly(route, payload):
+        elif not route.send_queue.size_bytes and self._sent_promptly(route, payload):
             return True
         else:
-            accepted = route.outbox.offer(payload, fill, urgent=urgent)
+            accepted = route.send_queue.offer(payload, fill, urgent=urgent)
         if route is None or not accepted:
             self.counters.messages_not_accepted += 1
             return False
-        if route.outbox.size_bytes == len(payload):
+        if route.send_queue.size_bytes == len(payload):
             if not self._dirty:
                 self._loop.call_soon(self._flush)
             self._dirty.append(route)
@@ -194,7 +194,7 @@ class Peering:
             connection = self.open.get(route.address)
             if connection is not None:
                 self.drain(connection)
-            elif route.outbox and route.state is RouteState.IDLE:
+            elif route.send_queue and route.state is RouteState.IDLE:
                 self._dial(route)
 
     def drain(self, connection: Connection) -> None:
@@ -202,12 +202,12 @@ class Peering:
         peer = connection.association.peer
         if peer is None or self.open.get(peer.address) is not connection:
             return
-        outbox = self.routes[peer.address].outbox
-        while outbox.size_bytes and connection.writable_now:
-            connection.send_batch(outbox.take_batch())
+        send_queue = self.routes[peer.address].send_queue
+        while send_queue.size_bytes and connection.writable_now:
+            connection.send_batch(send_queue.take_batch())
 
     def _discard(self, route: Route) -> None:
-        self.counters.messages_discarded += route.outbox.clear()
+        self.counters.messages_discarded += route.send_queue.clear()
 
     # -------------------------------------------------------------------------------------------------------- dialing
 
@@ -317,7 +317,7 @@ class Peering:
         if len(self._aliases) >= self._settings.peers_max:
             self._aliases.clear()
         self._aliases[old] = other.address
-        self.counters.messages_discarded += route.outbox.move_to(other.outbox)
+        self.counters.messages_discarded += route.send_queue.move_to(other.send_queue)
         self._dirty.append(other)
         self._flush()
 

@@ -133,7 +133,7 @@ class Remoting:
     def full(self, address: str, fill: float = 1.0) -> Overloaded:
         """Returns the `Overloaded` error for a message to `address` that `send` has just refused with this `fill`."""
         settings, route = self.settings, self._peering.routes.get(address)
-        if route is not None and len(route.outbox) >= settings.outbox_max_messages * fill:
+        if route is not None and len(route.send_queue) >= settings.outbox_max_messages * fill:
             limit, setting = settings.outbox_max_messages, "RemotingSettings.outbox_max_messages"
         else:
             limit, setting = settings.outbox_max_bytes, "RemotingSettings.outbox_max_bytes"
@@ -156,7 +156,7 @@ class Remoting:
     @property
     def queued_messages(self) -> int:
         """The total number of messages that wait to be sent. Any thread may read it."""
-        return sum(len(route.outbox) for route in list(self._peering.routes.values()))
+        return sum(len(route.send_queue) for route in list(self._peering.routes.values()))
 
     async def start(self) -> None:
         """Starts listening. Raises `OSError` if the address is unavailable."""

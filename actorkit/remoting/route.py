@@ -17,7 +17,7 @@ from collections.abc import Callable
 from enum import Enum
 
 from actorkit._util.backoff import backoff_s
-from actorkit.remoting.outbox import Outbox
+from actorkit.remoting.send_queue import SendQueue
 from actorkit.remoting.settings import RemotingSettings
 
 __all__ = ["Backoff", "Route", "RouteInput", "RouteState"]
@@ -90,12 +90,12 @@ _NEXT: dict[tuple[RouteState, RouteInput], RouteState] = {
 class Route:
     """One address."""
 
-    __slots__ = ("address", "backoff", "last_session", "outbox", "state", "wanted")
+    __slots__ = ("address", "backoff", "last_session", "send_queue", "state", "wanted")
 
     def __init__(self, address: str, settings: RemotingSettings, uniform: Callable[[], float]) -> None:
         self.address = address
         self.state = RouteState.IDLE
-        self.outbox = Outbox(
+        self.send_queue = SendQueue(
             max_messages=settings.outbox_max_messages,
             max_bytes=settings.outbox_max_bytes,
             batch_max_bytes=settings.wire.batch_max_bytes,
@@ -113,4 +113,4 @@ class Route:
     @property
     def forgettable(self) -> bool:
         """True if nothing would be lost with it but what is known of its past."""
-        return self.state is RouteState.IDLE and not self.outbox
+        return self.state is RouteState.IDLE and not self.send_queue

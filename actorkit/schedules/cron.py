@@ -14,11 +14,11 @@ from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast,
 import msgspec
 
 from actorkit.errors import ConfigurationError
-from actorkit.persistence.encoding import check_size
-from actorkit.persistence.models import dumped
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line
+from actorkit.serialization.encoding import check_size
+from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.run import digest_of
+from actorkit.workflow.run_context import digest_of
 
 __all__ = ["Cron", "Overlap", "SchedulePlan", "first_tick_from", "is_tick", "newest_ticks", "ticks_after", "with_tick"]
 

@@ -21,7 +21,6 @@ from actorkit.cluster.member import Member, Status
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
-from actorkit.persistence.encoding import check_size
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.housekeeping import checkpoint_if_due
 from actorkit.persistence.state import State, applies
@@ -30,6 +29,7 @@ from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.dialects import interval_s
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
+from actorkit.serialization.encoding import check_size
 
 __all__ = ["Catalog", "Declarations"]
 

@@ -12,8 +12,8 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.schedules.schedule import SCHEDULE_TYPE, Schedule
 from actorkit.schedules.timetable import ScheduleStatus
-from actorkit.workflow.history import Phase, RunHistory
-from actorkit.workflow.stored import stored_state
+from actorkit.workflow.entity import Phase, RunEntity
+from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["list_schedules", "read_schedule"]
 
@@ -36,7 +36,7 @@ async def read_schedule(store: Store, id: str) -> ScheduleStatus | None:
     status = (await stored_state(store, Schedule, str(PersistenceId.checked(SCHEDULE_TYPE, id)))).status(id)
     if status is None or not status.last_run:
         return status
-    run, problem = await stored_state(store, RunHistory, status.last_run), status.problem
+    run, problem = await stored_state(store, RunEntity, status.last_run), status.problem
     if run.phase == Phase.HELD and status.overlap != "allow":
         problem = f"{status.last_run} is held, and no run starts until it is fixed or terminated: {run.why}"
     return msgspec.structs.replace(status, last_run_phase=run.phase, problem=problem)

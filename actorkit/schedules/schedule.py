@@ -32,7 +32,7 @@ from actorkit.schedules.timetable import (
     Timetable,
     Triggered,
 )
-from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.entity import HANDLERS
 from actorkit.workflow.names import start_call, workflow_named
 from actorkit.workflow.texts import storable
 

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.persistence.activation import Activator
 from actorkit.persistence.calls import Call
-from actorkit.persistence.deciding import without_frames
+from actorkit.persistence.decision import without_frames
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.opening import Openings
 from actorkit.persistence.services import EntityServices, ShardOwnership
 from actorkit.sharding.activation_queue import ActivationQueue
 from actorkit.sharding.settings import ShardingSettings
@@ -68,7 +68,7 @@ class Entities:
         self._gathering = False
         self._reads = 0
         self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
-        self._openings = Openings(services, opened=self._opened, unreadable=self._unreadable)
+        self._openings = Activator(services, opened=self._opened, unreadable=self._unreadable)
         self._opening: set[Entity] = set()
         """Entities that have newly come into memory and are not open yet."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
@@ -119,7 +119,7 @@ class Entities:
             self.take(entity, call)
         else:
             self._shed(self._queue.add(shard, call))
-            self.go_on()
+            self.resume()
 
     def _shed(self, calls: list[Call[Any]]) -> None:
         limit = self._settings.buffer_max_calls
@@ -127,7 +127,7 @@ class Entities:
             what = f"the activation queue of node {self._name}"
             call.fail(Overloaded(what, limit=limit, setting="ShardingSettings.buffer_max_calls"))
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Schedules bringing in the entities that wait; those of one turn of the loop come together."""
         if not self._gathering and self._queue:
             self._gathering = True
@@ -160,7 +160,7 @@ class Entities:
             await self._openings.open_many(crowd)
         finally:
             self._reads -= 1
-            self.go_on()
+            self.resume()
 
     def _tick(self) -> None:
         self._shed(self._queue.tick(self._services.loop.time()))
@@ -187,7 +187,7 @@ class Entities:
         """Frees the entity's place among those that are being opened."""
         if entity in self._opening:
             self._opening.discard(entity)
-            self.go_on()
+            self.resume()
 
     def _unreadable(self, entity: Entity) -> None:
         if not entity.ended:

@@ -18,8 +18,8 @@ from actorkit import call_context
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
 from actorkit.journal.protocols import Append, Journal, Recorded
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.origins import Deleted
 from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region

@@ -26,7 +26,7 @@ from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.handoff import Handoffs
-from actorkit.sharding.messages import ShardReleased, ShardsOwned
+from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.placement import place
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -93,7 +93,7 @@ class Leases:
         """Count of shards that were handed to others."""
         self.taken = 0
         """Count of shards that were acquired: handed over, or taken over from an owner that was lost."""
-        remoting.register(ShardReleased, lambda peer, message: self._may_acquire.set())
+        remoting.register(ShardGivenUp, lambda peer, message: self._may_acquire.set())
         cluster.subscribe(self._place)
 
     @property
@@ -106,7 +106,7 @@ class Leases:
         while self.waits_for_shards:
             await asyncio.sleep(_LOOK_S)
 
-    async def handed_over(self) -> None:
+    async def wait_until_handed_off(self) -> None:
         """Returns when no shard is owned here any more, or nobody is there to take any; at the latest after
         ``ShardingSettings.drain_timeout_s``, counted from the end of the steps' grace period. The node is leaving, so
         the placement gives it nothing."""
@@ -260,7 +260,7 @@ class Leases:
                 self._handoffs.released(self._loop.time(), drained)
                 for shard in drained:
                     if shard.belongs_to is not None:
-                        self._remoting.send(shard.belongs_to, ShardReleased(shard.number))
+                        self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
             else:
                 is_busy = self._handoffs.moving or self._handoffs.is_delayed
                 await (asyncio.sleep(_LOOK_S) if is_busy else self._placed.wait())

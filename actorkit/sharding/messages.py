@@ -41,7 +41,7 @@ from actorkit.errors import (
 from actorkit.ids import ENTITY_ID_MAX_CHARS, Trace
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
-__all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardReleased", "ShardsOwned", "failure_of"]
+__all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardGivenUp", "ShardsOwned", "failure_of"]
 
 TEXT_MAX_CHARS = 2_000
 """Longer explanations of errors are cut when they travel."""
@@ -78,7 +78,7 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """The time since its caller has begun it: no earlier attempt is older."""
     digest: bytes = b""
     """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
-    driver: tuple[_Count, _Count] | None = None
+    fence: tuple[_Count, _Count] | None = None
     """The shard of the run whose step this is, if any, and the epoch since which the sender has owned it."""
     stamp: _Count = 0
     """The sender's hybrid logical clock."""
@@ -143,7 +143,7 @@ class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="s
     shards: dict[_Count, _Count]
 
 
-class ShardReleased(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-released"):
+class ShardGivenUp(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-released"):
     """Tells the next owner that the shard is free to be acquired at once."""
 
     shard: _Count

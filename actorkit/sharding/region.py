@@ -196,10 +196,10 @@ class Region:
 
         Asked whenever a call goes out, since it may have waited for long, and have been begun by that node since.
         """
-        if call.driver is None or call.remote is not None:
+        if call.fence is None or call.remote is not None:
             return True
-        shard = self.shards[call.driver[0]]
-        return shard.tenure == call.driver[1] and shard.lease_is_valid()
+        shard = self.shards[call.fence[0]]
+        return shard.tenure == call.fence[1] and shard.lease_is_valid()
 
     # -------------------------------------------------------------------------------------------------------- shards
 
@@ -243,9 +243,9 @@ class Region:
             self._taken_over(shard.number, shard.tenure, head)
             # Whatever is there was handled, or accepted, for an earlier tenure.
             self.evict(shard)
-        self.routing.go_on(shard)
+        self.routing.resume(shard)
         self.router.carry_out()
-        self.memory.go_on()
+        self.memory.resume()
         self._served(shard)
 
     # --------------------------------------------------------------------------------------------------------- types

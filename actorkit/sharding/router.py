@@ -74,12 +74,12 @@ class Router:
         self._routing.members({member.address for member in members}, has_owners=has_owners)
         for address, tenures in owned.items():
             if self._told.get(address) != tenures:
-                self._routing.told(address, tenures)
+                self._routing.note_owner(address, tenures)
         self._told = owned
         self.carry_out()
 
     def _owned(self, peer: Peer, message: ShardsOwned) -> None:
-        self._routing.told(peer.address, message.shards)
+        self._routing.note_owner(peer.address, message.shards)
         self.carry_out()
 
     def _returned(self, peer: Peer, message: RemoteReturn) -> None:
@@ -121,7 +121,7 @@ class Router:
         """Sends a call, or returns why it surely was not sent."""
         call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
-        if call.driver is not None and not self._drives(call):
+        if call.fence is not None and not self._drives(call):
             return Unavailable(str(call.pid), "the calling workflow run has moved to another node")
         if remaining_s <= 0:
             return Unavailable(str(call.pid), "too little time was left before the deadline to send the call")
@@ -153,7 +153,7 @@ def _message(dispatch: Dispatch, remaining_s: float, age_s: float, stamp: int) -
         call.trace,
         age_s,
         signature.digest(args) if signature.may_be_cut else b"",
-        call.driver,
+        call.fence,
         stamp,
     )
 

@@ -119,7 +119,7 @@ class Routing:
             self._dispatch(call, shard, node)
         else:
             self._wait(shard, [call])
-            self.go_on(shard)
+            self.resume(shard)
 
     def _wait(self, shard: Shard, calls: list[Call[Any]]) -> None:
         shard.waiting += calls
@@ -131,7 +131,7 @@ class Routing:
         self.waiting -= len(calls)
         return sorted([call for call in calls if not call.has_ended], key=_by_order)
 
-    def go_on(self, shard: Shard) -> None:
+    def resume(self, shard: Shard) -> None:
         """Lets what waits for the shard go on, if it may; called too when the shard was acquired."""
         node = self.owner(shard)
         if shard.waiting and (node is not None or shard.direct) and _may_follow(shard, node):
@@ -153,7 +153,7 @@ class Routing:
         if sent is None:
             return None
         if sent.shard.waiting:
-            self.go_on(sent.shard)
+            self.resume(sent.shard)
         return sent.call
 
     def returned(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> None:
@@ -161,7 +161,7 @@ class Routing:
         for sent in self._take_back(node, numbers, acted):
             shard = sent.shard
             shard.refuses |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
-            self.go_on(shard)
+            self.resume(shard)
 
     def _take_back(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
         back = [sent for number in numbers if (sent := self._take_out(node, number)) is not None]
@@ -192,23 +192,23 @@ class Routing:
                     self.effects.append(Shed(call, Unavailable(str(call.pid), _NO_OWNERS)))
                 else:
                     self._wait(shard, [call])
-            self.go_on(shard)
+            self.resume(shard)
 
     # -------------------------------------------------------------------------------------------------------- owners
 
-    def told(self, node: str, tenures: Mapping[int, int]) -> None:
+    def note_owner(self, node: str, tenures: Mapping[int, int]) -> None:
         """Notes that a node owns these shards, each under that tenure; ignores tenures older than the known one."""
         for shard in (self._shards[number] for number in tenures if number < len(self._shards)):
             tenure = tenures[shard.number]
             if tenure > shard.owner_tenure or (tenure == shard.owner_tenure and shard.owner is None):
                 shard.owner, shard.owner_tenure, shard.refuses = node, tenure, False
-                self.go_on(shard)
+                self.resume(shard)
 
     def connected(self, node: str) -> None:
         """Notes a connection to the node, and sends the calls that have waited for it."""
         self._connected.add(node)
         for shard in self._shards:
-            self.go_on(shard)
+            self.resume(shard)
 
     def disconnected(self, node: str) -> None:
         """Takes back the calls that are out at a disconnected node: they go out again, as a further attempt."""
@@ -232,4 +232,4 @@ class Routing:
         back = self._take_back(node, numbers, numbers)
         self._out.pop(node, None)
         for sent in back:
-            self.go_on(sent.shard)
+            self.resume(sent.shard)

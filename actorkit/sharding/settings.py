@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actorkit._compat.settings import RetiredShardingSettings
+from actorkit._util.retired_settings import RetiredShardingSettings
 
 __all__ = ["ShardingSettings"]
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
-from actorkit.workflow.body_loop import BodyLoop, body_loop
+from actorkit.workflow.deterministic_loop import DeterministicLoop, body_loop
 
 __all__ = ["bodies_watched", "line_in_body", "line_where_it_waits"]
 
@@ -49,7 +49,7 @@ def bodies_watched() -> Generator[None]:
 
 def line_in_body(frame: FrameType | None) -> str:
     """The user's innermost line in the body that runs, as ``path:line``; empty: it runs none."""
-    while frame is not None and frame.f_code is not BodyLoop.run_until_waiting.__code__:
+    while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if _is_users(frame):
             return _line(frame)
         frame = frame.f_back

@@ -26,8 +26,8 @@ from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.workflow.dependencies import Override
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import RunHistory
 
 __all__ = ["SimulatedClient", "SimulatedCluster", "SimulatedClusters"]
 
@@ -36,7 +36,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 _POLL_S = 0.05
-_ENDING: Final = entity_type_of(RunHistory).handlers["ending"]
+_ENDING: Final = entity_type_of(RunEntity).handlers["ending"]
 _SURELY_WITHIN_S = 60.0
 _LINES_KEPT = 60
 

@@ -18,9 +18,9 @@ import msgspec
 
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.encoding import UNDECODABLE
-from actorkit.persistence.models import loaded
 from actorkit.persistence.snapshots import encode_state, not_given_again
+from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.serialization.models import loaded
 from actorkit.testing.rendering import differences, indented, shown
 
 __all__ = ["check_foldings", "encoded_state", "fold", "same_state"]

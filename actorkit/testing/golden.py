@@ -19,10 +19,10 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import EventError
-from actorkit.persistence import models
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
+from actorkit.serialization import models
 from actorkit.testing.rendering import shown
 
 __all__ = ["GoldenEvent", "GoldenFile", "GoldenHistory", "golden_events"]

@@ -19,12 +19,12 @@ from actorkit.errors import HandlerFailed, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, StoredEvent
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.deciding import Decision
+from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.events import Event
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
-from actorkit.persistence.origins import DELETED
 from actorkit.persistence.records import decode_stored_call
+from actorkit.persistence.stream_starts import DELETED
 from actorkit.testing.foldings import check_foldings, fold
 from actorkit.testing.requests import told
 
@@ -182,7 +182,7 @@ class _RehearsedEntity:
     def may_use(self, feature: Feature) -> bool:
         return True
 
-    def check_lane(self, target: str) -> None:
+    def check_channel(self, target: str) -> None:
         """Accepts every message: no lane is ever full here."""
 
 

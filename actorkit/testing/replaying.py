@@ -25,17 +25,17 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import Encoding
+from actorkit.serialization.encoding import Encoding
 from actorkit.testing.bodies import bodies_watched, line_in_body, line_where_it_waits
 from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override
-from actorkit.workflow.execution import Execution, Returned, Unfit
-from actorkit.workflow.history import Began, RunHistory, Told
+from actorkit.workflow.entity import Began, RunEntity, Told
+from actorkit.workflow.execution import FunctionExecution, NonDeterminismError, Returned
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
-from actorkit.workflow.run import Run, digest_of
+from actorkit.workflow.run_context import Run, digest_of
 from actorkit.workflow.work import Step, Work
 
 __all__ = ["replay_as_asked", "replayed_everywhere"]
@@ -43,7 +43,7 @@ __all__ = ["replay_as_asked", "replayed_everywhere"]
 _HASH_SEEDS: Final = (1, 2, 3)
 """The other processes' hash seeds. Two strings in a set most often have another order in one of them."""
 _PROCESS_MAX_S: Final = 120.0
-_codec: Final = entity_type_of(RunHistory).codec
+_codec: Final = entity_type_of(RunEntity).codec
 
 
 class _Asked(msgspec.Struct, frozen=True):
@@ -142,7 +142,7 @@ def _shown(place: _Place, other: _Place) -> str:
 # ----------------------------------------------------------------------------------------------------------- one replay
 
 
-class _Traced(Execution):
+class _Traced(FunctionExecution):
     """Knows what the body has asked for, and where."""
 
     def __init__(self, run: str, now_us: int) -> None:
@@ -185,7 +185,7 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
             after = f"{outcome.name}#{outcome.number}"
             try:
                 execution.tell(outcome)
-            except Unfit as unfit:
+            except NonDeterminismError as unfit:
                 places.append(_Place(after, [_Asked("its end", b"", str(unfit), "")]))
                 break
             places.append(execution.place(after))

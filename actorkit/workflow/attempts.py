@@ -17,7 +17,7 @@ from actorkit.workflow.hooks import await_with_hooks, hooks
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.parts import Channels, TooManyParts
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
-from actorkit.workflow.services import DriveServices
+from actorkit.workflow.services import RunServices
 from actorkit.workflow.threads import step_threads
 from actorkit.workflow.time_limit import TimeLimit
 from actorkit.workflow.work import FunctionCall
@@ -26,7 +26,7 @@ __all__ = ["run_attempt"]
 
 
 async def run_attempt(
-    services: DriveServices, stream: str, channels: Channels, job: Job, work: FunctionCall, key: Callable[[], str]
+    services: RunServices, stream: str, channels: Channels, job: Job, work: FunctionCall, key: Callable[[], str]
 ) -> object:
     """Returns what the function returns. It sets context variables, so it needs a task of its own."""
     step, began_s = job.step, services.loop.time()
@@ -41,7 +41,7 @@ async def run_attempt(
 
 
 async def _run(
-    services: DriveServices, channels: Channels, job: Job, attempt: Attempt, work: FunctionCall, key: Callable[[], str]
+    services: RunServices, channels: Channels, job: Job, attempt: Attempt, work: FunctionCall, key: Callable[[], str]
 ) -> object:
     step = job.step
     ambient.set(step.trace)

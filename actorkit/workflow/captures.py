@@ -8,7 +8,7 @@ from functools import partial
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final
 
-from actorkit.workflow.body_loop import BodyLoop
+from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.memory import ATOMS, Memory, attributes, class_of, is_constant
 from actorkit.workflow.outcomes import Request
 from actorkit.workflow.requests import request_of
@@ -22,7 +22,7 @@ def callers() -> list[CodeType]:
     """Returns the code of the functions that are running in the current task of a workflow, the innermost first."""
     codes: list[CodeType] = []
     frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__") != BodyLoop.__module__:
+    while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
         codes.append(frame.f_code)
         frame = frame.f_back
     return [] if frame is None else codes

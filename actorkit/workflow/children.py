@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.history import HANDLERS
-from actorkit.workflow.outcomes import stored_refusal
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.outcomes import decode_rejection
 
 if TYPE_CHECKING:
-    from actorkit.workflow.execution import Execution
+    from actorkit.workflow.execution import FunctionExecution
     from actorkit.workflow.work import Step
 
 __all__ = ["Child"]
@@ -23,7 +23,9 @@ __all__ = ["Child"]
 class Child:
     """Starts and awaits a run. If the await is cancelled, a run that this parent has started is cancelled too."""
 
-    def __init__(self, execution: Execution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool) -> None:
+    def __init__(
+        self, execution: FunctionExecution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool
+    ) -> None:
         self._execution = execution
         self._pid = pid
         self._reply = reply
@@ -40,7 +42,7 @@ class Child:
         assert self._ending is not None
         result, refusal = self._ending
         if refusal:
-            raise stored_refusal(refusal)
+            raise decode_rejection(refusal)
         return self._reply.decode(result)
 
     async def wait(self, start: Call[bool] | None) -> Any:

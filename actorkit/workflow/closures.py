@@ -9,8 +9,8 @@ from types import CellType
 from typing import Any
 
 from actorkit.errors import DeclarationError, HoldRun
-from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.execution import Execution
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.memory import Snapshot
 from actorkit.workflow.requests import VALUES_MAX
 from actorkit.workflow.work import FunctionCall, check_limits
@@ -41,7 +41,7 @@ async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> 
 
 
 async def guarded(
-    execution: Execution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
+    execution: FunctionExecution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
 ) -> Any:
     """Calls a closure, and raises ``HoldRun`` if it has changed one of these variables of the workflow function."""
     told, snapshot = execution.told, Snapshot(execution.memory, variables, places_max=VALUES_MAX)

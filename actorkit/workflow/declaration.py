@@ -11,12 +11,12 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, o
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
-from actorkit.persistence.encoding import check_size
-from actorkit.persistence.signatures import Signature
-from actorkit.workflow.history import GIVEN_MAX_BYTES, Beginning, RunHistory
+from actorkit.serialization.encoding import check_size
+from actorkit.serialization.signatures import Signature
+from actorkit.workflow.entity import GIVEN_MAX_BYTES, Beginning, RunEntity
 from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.run import Run
+from actorkit.workflow.run_context import Run
 from actorkit.workflow.steps import visible_names
 
 __all__ = ["Workflow", "workflow"]
@@ -65,8 +65,8 @@ class Workflow(Generic[P, R]):
         self.signature = Signature(function.__module__, function, visible_names(function))
         self.__doc__ = function.__doc__
         posted = PostedCommands(self.name, function, self.signature, self.beginning)
-        self.runs: type[RunHistory] = type(
-            function.__name__, (RunHistory,), {"workflow": self, "__keep__": keep, "__posted__": posted}, name=self.name
+        self.runs: type[RunEntity] = type(
+            function.__name__, (RunEntity,), {"workflow": self, "__keep__": keep, "__posted__": posted}, name=self.name
         )
         """The entity class that stores the runs."""
 

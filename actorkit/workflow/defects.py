@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NoReturn
 
-from actorkit.workflow.execution import Execution, Failed, Unfit, leaves
-from actorkit.workflow.reading import HistoryReader, replay
-from actorkit.workflow.records import Began
+from actorkit.workflow.execution import Failed, FunctionExecution, NonDeterminismError, leaves
+from actorkit.workflow.replay import HistoryReader, replay
+from actorkit.workflow.state import Began
 
 __all__ = ["escaping_defect"]
 
@@ -30,7 +30,7 @@ class _Unknown:
 
 
 async def escaping_defect(
-    read: Callable[[], HistoryReader], start: Callable[[Began, bool], Execution]
+    read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
 ) -> BaseException | None:
     """The error that will hold the run whatever its open cleanup steps return, if there is one."""
     error: BaseException | None = None
@@ -43,25 +43,25 @@ async def escaping_defect(
 
 
 async def _trial(
-    reader: HistoryReader, start: Callable[[Began, bool], Execution], result: object
+    reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object
 ) -> BaseException | None:
-    made: list[Execution] = []
+    made: list[FunctionExecution] = []
 
-    def started(began: Began, cancelled: bool) -> Execution:
+    def started(began: Began, cancelled: bool) -> FunctionExecution:
         made.append(start(began, cancelled))
         return made[0]
 
     try:
         await replay(reader, started)
         return _finish(made[0], result)
-    except Unfit:
+    except NonDeterminismError:
         return None
     finally:
         for execution in made:
             execution.close()
 
 
-def _finish(execution: Execution, result: object) -> BaseException | None:
+def _finish(execution: FunctionExecution, result: object) -> BaseException | None:
     defect = execution.defect
     for _ in range(_CLEANUPS_MAX):
         for step in execution.asked():

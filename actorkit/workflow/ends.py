@@ -22,8 +22,8 @@ from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
+from actorkit.workflow.entity import HANDLERS
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.listening import Listening
 from actorkit.workflow.rewinding import rewind
 

@@ -3,7 +3,7 @@
 The function runs until all its tasks wait. The calls, functions and signals that it has asked for by then are its
 **steps**, identified by name and occurrence. Outcomes are delivered one at a time, in the journal's order, and after
 each the function runs until it waits again. So a replay reaches the same point. If the history does not match the code,
-``Unfit`` is raised before any new step starts.
+``NonDeterminismError`` is raised before any new step starts.
 
 **The gate.** The function runs ahead of the journal. A step *rests on* the outcomes that must be stored before it
 begins: all those that could turn out differently a second time. An entity command returns the same reply under the same
@@ -30,29 +30,29 @@ from actorkit.call_context import ambient, capture
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call
-from actorkit.persistence.encoding import UNDECODABLE, Encoding
-from actorkit.workflow.body_loop import BodyLoop, body_loop
+from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.workflow.children import Child
 from actorkit.workflow.compensations import Compensation, Compensations
+from actorkit.workflow.deterministic_loop import DeterministicLoop, body_loop
+from actorkit.workflow.entity import HANDLERS
 from actorkit.workflow.failures import mark_permanent
-from actorkit.workflow.history import HANDLERS
 from actorkit.workflow.memory import Memory
-from actorkit.workflow.outcomes import StepOutcome, stored_refusal
-from actorkit.workflow.records import RULES
+from actorkit.workflow.outcomes import StepOutcome, decode_rejection
 from actorkit.workflow.rejections import as_rejection
 from actorkit.workflow.requests import Matcher
+from actorkit.workflow.state import RULES
 from actorkit.workflow.texts import located_error_text
 from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait, Work
 
 __all__ = [
-    "BodyRefused",
     "Ending",
-    "Execution",
     "Failed",
     "Follower",
+    "FunctionExecution",
+    "FunctionRejected",
+    "NonDeterminismError",
     "Replaced",
     "Returned",
-    "Unfit",
     "current_execution",
     "leaves",
 ]
@@ -77,11 +77,11 @@ class Follower(ABC):
         has_ended = start is None or await start
         result, refusal = await self.follow(pid, has_ended=has_ended)
         if refusal:
-            raise stored_refusal(refusal)
+            raise decode_rejection(refusal)
         return reply.decode(result)
 
 
-class Unfit(Exception):
+class NonDeterminismError(Exception):
     """A non-determinism error: the history does not match the code. The text names the difference."""
 
 
@@ -95,7 +95,7 @@ class Returned(msgspec.Struct, frozen=True):
     value: Any
 
 
-class BodyRefused(msgspec.Struct, frozen=True):
+class FunctionRejected(msgspec.Struct, frozen=True):
     """The workflow function was rejected, was cancelled or timed out, and its steps are compensated."""
 
     refusal: Rejected
@@ -113,7 +113,7 @@ class Replaced(msgspec.Struct, frozen=True):
     again: Any
 
 
-Ending: TypeAlias = Returned | BodyRefused | Failed | Replaced
+Ending: TypeAlias = Returned | FunctionRejected | Failed | Replaced
 
 
 class Again(BaseException):
@@ -124,7 +124,7 @@ class Again(BaseException):
         self.again = again
 
 
-class Execution(Follower):
+class FunctionExecution(Follower):
     """One call of a workflow function, which receives outcomes one at a time."""
 
     def __init__(
@@ -139,7 +139,7 @@ class Execution(Follower):
         """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
         self.name = name
         self.rules = rules
-        self.loop = BodyLoop(self, name, rules)
+        self.loop = DeterministicLoop(self, name, rules)
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
@@ -220,7 +220,7 @@ class Execution(Follower):
         self._run_body()
 
     def tell(self, outcome: StepOutcome, *, runs: bool = True) -> None:
-        """Delivers one outcome, and runs the function until it waits. Raises ``Unfit`` for an unexpected outcome."""
+        """Delivers one outcome, and runs the function until it waits. Raises ``NonDeterminismError`` for an unexpected outcome."""
         loop, main = self.loop, self._main
         assert main is not None
         self.told += 1
@@ -292,12 +292,12 @@ class Execution(Follower):
             if step.surely_refused:
                 self.compensations.needless(step)
             if not future.done():
-                future.set_exception(stored_refusal(outcome.refusal))
+                future.set_exception(decode_rejection(outcome.refusal))
         else:
             try:
                 step.value = step.reply.decode(outcome.reply)
             except UNDECODABLE as error:
-                raise Unfit(
+                raise NonDeterminismError(
                     f"The stored result of {step.key} does not match its current return type: {error}"
                 ) from error
             if not future.done():
@@ -323,16 +323,18 @@ class Execution(Follower):
             del self.waits[wait.signal, wait.about]
         self.waits_changes += 1
 
-    def mismatch(self, difference: str) -> Unfit:
+    def mismatch(self, difference: str) -> NonDeterminismError:
         """The error for a history that the function does not follow. An error of the function may be the cause."""
         if isinstance(self.ending, Failed):
-            return Unfit(f"The replay failed before the end of the history: {located_error_text(self.ending.error)}")
+            return NonDeterminismError(
+                f"The replay failed before the end of the history: {located_error_text(self.ending.error)}"
+            )
         if self.defect is not None:
-            return Unfit(
+            return NonDeterminismError(
                 f"The replay raised {located_error_text(self.defect)}, and then {difference}. Fix that error if it is "
                 "new. Otherwise restore the code, or branch on run.version."
             )
-        return Unfit(f"Non-determinism: {difference}. Restore the code, or branch on run.version.")
+        return NonDeterminismError(f"Non-determinism: {difference}. Restore the code, or branch on run.version.")
 
     def _difference(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
         if step is not None:
@@ -492,11 +494,11 @@ class Execution(Follower):
             )
             return
         else:
-            ending = BodyRefused(refusal)
+            ending = FunctionRejected(refusal)
         self._conclude(ending)
 
     def _conclude(self, ending: Ending) -> None:
-        undo_all = isinstance(ending, BodyRefused)
+        undo_all = isinstance(ending, FunctionRejected)
         self._wind_up()
         if (
             self.loop.tasks
@@ -515,9 +517,9 @@ class Execution(Follower):
     def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
         if not self.is_closed:
             error = None if unwinding.cancelled() else unwinding.exception()
-            if error is None and self._is_cancelled_late and not isinstance(ending, BodyRefused):
+            if error is None and self._is_cancelled_late and not isinstance(ending, FunctionRejected):
                 # The function had ended and could not hear the cancellation, but its caller was promised one.
-                self._conclude(BodyRefused(RunCancelled("the run was cancelled")))
+                self._conclude(FunctionRejected(RunCancelled("the run was cancelled")))
             else:
                 self.ending = ending if error is None else Failed(error)
 
@@ -546,7 +548,7 @@ def _misplaced(call: str) -> RuntimeError:
     return error
 
 
-def current_execution() -> Execution | None:
+def current_execution() -> FunctionExecution | None:
     """The execution whose body runs here, if one does."""
     loop = body_loop()
     return None if loop is None else loop.owner  # type: ignore[return-value]

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any
 
 from actorkit.workflow.quarantine import Standing
-from actorkit.workflow.records import Attempts
 from actorkit.workflow.scope import Attempt
 from actorkit.workflow.services import Slots
+from actorkit.workflow.state import Attempts
 from actorkit.workflow.work import FunctionCall, Step
 
 __all__ = ["Job"]

@@ -24,7 +24,7 @@ from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import HANDLERS, Situation
+from actorkit.workflow.entity import HANDLERS, HistorySummary
 from actorkit.workflow.parts import Cursor, Cut, Part, Position, Tail, decode_part
 from actorkit.workflow.stored_parts import PAGE_MAX_BYTES, stored_page
 
@@ -143,7 +143,7 @@ class Listening:
         while True:
             self._number += 1
             told = await self._ask(PartsAsked(self._number, stream, cursor.offset, life, channel, cursor.confirmed))
-            # A node of release 7f5fd7a knows no channels, and answers for the unnamed one.
+            # A node of release 0.1.1 knows no channels, and answers for the unnamed one.
             if told is not None and told.channel == channel:
                 stored = told.first + len(told.parts) if told.stored < 0 else told.stored
                 return told, *cursor.advance(told.first, told.parts, stored)
@@ -211,7 +211,7 @@ class Listening:
 
     async def _look(self, asked: PartsAsked) -> PartsTold:
         stream, channel = asked.stream, asked.channel
-        call: Call[Situation] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
+        call: Call[HistorySummary] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
         situation = await call
         published = situation.channels.get(channel, (0, 0))[0] if channel else situation.published
         cuts = [cut for cut in situation.cuts if cut.channel == channel]

@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE, Call, Handler
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 
 __all__ = ["Observer", "run_continues", "run_ended"]
 

@@ -10,8 +10,8 @@ from typing import Final
 import msgspec
 
 from actorkit.errors import Rejected
-from actorkit.persistence.encoding import CONTENT_MAX_BYTES, check_size
 from actorkit.persistence.records import decode_outcome, encode_rejection
+from actorkit.serialization.encoding import CONTENT_MAX_BYTES, check_size
 
 __all__ = [
     "CANCELLED",
@@ -20,11 +20,11 @@ __all__ = [
     "TIME",
     "Request",
     "StepOutcome",
-    "checked_refusal",
     "decode_outcomes",
+    "decode_rejection",
+    "encode_checked_rejection",
     "encode_outcomes",
-    "refusal_as_stored",
-    "stored_refusal",
+    "rejection_as_stored",
 ]
 
 TIME: Final = "time"
@@ -94,23 +94,23 @@ encode_outcomes: Final = msgspec.msgpack.Encoder().encode
 decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 
 
-def refusal_as_stored(refusal: Rejected) -> bytes:
+def rejection_as_stored(refusal: Rejected) -> bytes:
     """Raises as ``encode_rejection``."""
     return encode_rejection(b"", refusal)
 
 
-def checked_refusal(refusal: Rejected) -> bytes:
+def encode_checked_rejection(refusal: Rejected) -> bytes:
     """Encodes a rejection that user code has raised. Raises ``TypeError`` if it cannot be stored and read again."""
     try:
         stored = encode_rejection(b"", refusal)
         check_size("the rejection", stored, _REFUSAL_MAX_BYTES)
-        str(stored_refusal(stored)).encode()
+        str(decode_rejection(stored)).encode()
     except Exception as error:
         raise TypeError(f"The rejection {type(refusal).__name__} cannot be serialized: {error}") from error
     return stored
 
 
-def stored_refusal(stored: bytes) -> Rejected:
+def decode_rejection(stored: bytes) -> Rejected:
     """Decodes a new instance of the rejection, because raising an exception changes it."""
     refusal = decode_outcome(stored).rejection()
     assert refusal is not None

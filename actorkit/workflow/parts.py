@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from actorkit.persistence.untyped import restored, tagged
+from actorkit.serialization.untyped import restored, tagged
 
 __all__ = [
     "ChannelBusy",

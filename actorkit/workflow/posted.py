@@ -14,11 +14,11 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from actorkit.persistence.encoding import UNDECODABLE, Encoding, check_size, read_json
-from actorkit.persistence.model_types import storable
-from actorkit.persistence.signatures import Signature
-from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning
-from actorkit.workflow.run import digest_of
+from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
+from actorkit.serialization.model_types import storable
+from actorkit.serialization.signatures import Signature
+from actorkit.workflow.entity import GIVEN_MAX_BYTES, HANDLERS, Beginning
+from actorkit.workflow.run_context import digest_of
 
 __all__ = ["PostedCommands"]
 

@@ -9,11 +9,11 @@ from actorkit.call_context import capture
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import Method
-from actorkit.persistence.encoding import Encoding, check_size
-from actorkit.workflow.execution import Execution, Follower
-from actorkit.workflow.history import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
+from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.workflow.entity import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
+from actorkit.workflow.execution import Follower, FunctionExecution
 from actorkit.workflow.parts import Part, Position, checked_channel, position_after
-from actorkit.workflow.run import digest_of
+from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.texts import storable
 
 __all__ = ["RunReference"]
@@ -206,7 +206,7 @@ class RunReference(Generic[P, R]):
             ValueError: A channel name is invalid.
             TypeError: Called outside of a workflow function.
         """
-        if not isinstance(self._target, Execution):
+        if not isinstance(self._target, FunctionExecution):
             raise TypeError(f"Only a workflow can relay {self!r}. Get the reference from run.get(), or use parts().")
         await self._target.relay(self._pid, checked_channel(channel), checked_channel(into))
 

@@ -27,8 +27,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import HANDLERS, Expiry, RunHistory
-from actorkit.workflow.records import Phase
+from actorkit.workflow.entity import HANDLERS, Expiry, RunEntity
+from actorkit.workflow.state import Phase
 from actorkit.workflow.trimming import Trimmer
 
 __all__ = ["Retention"]
@@ -190,7 +190,7 @@ class _HistorySweeper(_Sweeper):
         self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType, keep: timedelta
     ) -> None:
         super().__init__(region, services, removing, entity_type)
-        self._has_runs = issubclass(entity_type.cls, RunHistory)
+        self._has_runs = issubclass(entity_type.cls, RunEntity)
         self._keeps_deletion = entity_type.cls.__keeps_deletion__
         self._keep = keep
         self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)

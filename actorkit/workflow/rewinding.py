@@ -9,10 +9,10 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
-from actorkit.workflow.history import HANDLERS, RunStatus, Situation
+from actorkit.workflow.entity import HANDLERS, HistorySummary, RunStatus
 from actorkit.workflow.outcomes import StepOutcome
-from actorkit.workflow.reading import HistoryReader
-from actorkit.workflow.records import PendingSignal, Phase
+from actorkit.workflow.replay import HistoryReader
+from actorkit.workflow.state import PendingSignal, Phase
 from actorkit.workflow.stored_parts import planned_cuts
 
 __all__ = ["rewind"]
@@ -33,7 +33,7 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
             if status.phase
             else "There is no run of this id."
         )
-    situation = await Call[Situation](region, pid, HANDLERS["situation"], ())
+    situation = await Call[HistorySummary](region, pid, HANDLERS["situation"], ())
     reader = HistoryReader(journal, str(pid), situation)
     outcomes = [outcome async for outcome in reader.outcomes()]
     keep = _place_of(step, outcomes)

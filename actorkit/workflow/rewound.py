@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from actorkit.workflow.execution import Execution
+from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.outcomes import StepOutcome
 from actorkit.workflow.work import Step
 
@@ -20,7 +20,7 @@ class AfterRewind:
         self._dropped_ends = dropped_ends
         self._withheld: list[Step[Any]] = []
 
-    def admit(self, execution: Execution, asked: list[Step[Any]]) -> list[Step[Any]]:
+    def admit(self, execution: FunctionExecution, asked: list[Step[Any]]) -> list[Step[Any]]:
         """Returns the steps for the dispatcher. Those in a block that waits for its permit again are returned later."""
         steps, self._withheld = self._withheld + asked, []
         admitted: list[Step[Any]] = []

@@ -21,7 +21,7 @@ from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.threads import StepThreads
 from actorkit.workflow.work import FunctionCall, Slot
 
-__all__ = ["DriveServices", "Slots"]
+__all__ = ["RunServices", "Slots"]
 
 _SEEN_ALIVE_MAX: Final = 50_000
 """For further runs a replay costs one more commit."""
@@ -50,7 +50,7 @@ class Slots:
 
 
 @dataclass(slots=True, kw_only=True)
-class DriveServices:
+class RunServices:
     """The services that all drives of a process share. The runner supplies them."""
 
     loop: asyncio.AbstractEventLoop

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.workflow.body_loop import NEVER_US
-from actorkit.workflow.execution import Execution
+from actorkit.workflow.deterministic_loop import NEVER_US
+from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome
-from actorkit.workflow.records import PendingSignal
+from actorkit.workflow.state import PendingSignal
 from actorkit.workflow.texts import storable
 from actorkit.workflow.work import Step, Wait
 
@@ -38,7 +38,7 @@ class Signals:
         self.newest = 0
         """The number of the newest signal that the run knows."""
         self._unmatched_at = -1
-        """``Execution.waits_changes`` when no pending signal had a wait."""
+        """``FunctionExecution.waits_changes`` when no pending signal had a wait."""
 
     @property
     def cancel(self) -> PendingSignal | None:
@@ -55,7 +55,7 @@ class Signals:
         self.newest, self._unmatched_at = signal.number, -1
 
     def next_outcome(
-        self, execution: Execution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
+        self, execution: FunctionExecution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
     ) -> tuple[StepOutcome, PendingSignal | None] | None:
         """The next signal or due timer as an outcome, with the signal that it consumes.
 
@@ -77,7 +77,7 @@ class Signals:
             return StepOutcome(CANCELLED, 1, b"", now_us), signal
         return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal
 
-    def _first_awaited(self, execution: Execution) -> tuple[PendingSignal | None, Step[Any] | None]:
+    def _first_awaited(self, execution: FunctionExecution) -> tuple[PendingSignal | None, Step[Any] | None]:
         """The oldest signal that is a cancellation or has a wait, with the oldest such wait."""
         if self._unmatched_at == execution.waits_changes:
             return None, None
@@ -94,7 +94,7 @@ class Signals:
         return None, None
 
 
-def waiting_for(execution: Execution, children: Iterable[str]) -> tuple[str, ...]:
+def waiting_for(execution: FunctionExecution, children: Iterable[str]) -> tuple[str, ...]:
     """Describes the signals, the runs and the next timer that an execution waits for."""
     shown: list[str] = []
     for same in islice(execution.waits.values(), _SHOWN_MAX + 1):

@@ -9,7 +9,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import guarded
 from actorkit.workflow.dependencies import injected_parameters

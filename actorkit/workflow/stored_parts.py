@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.workflow.history import RunHistory, Situation
+from actorkit.workflow.entity import HistorySummary, RunEntity
 from actorkit.workflow.parts import Cut
-from actorkit.workflow.records import PartsPublished, Rewound, Told
+from actorkit.workflow.state import PartsPublished, Rewound, Told
 
 __all__ = ["PAGE_MAX_BYTES", "planned_cuts", "stored_page"]
 
@@ -19,7 +19,7 @@ PAGE_MAX_BYTES: Final = 1 << 18
 _PAGE_EVENTS: Final = 1_000
 _FIRST_SPAN_EVENTS: Final = 64
 
-_codec: Final = entity_type_of(RunHistory).codec
+_codec: Final = entity_type_of(RunEntity).codec
 
 
 async def stored_page(
@@ -61,7 +61,7 @@ def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tup
     return parts if cut is None else parts[: max(cut.offset - event.first, 0)]
 
 
-async def planned_cuts(journal: Journal, stream: str, situation: Situation, keep: int) -> tuple[Cut, ...]:
+async def planned_cuts(journal: Journal, stream: str, situation: HistorySummary, keep: int) -> tuple[Cut, ...]:
     """The cuts that remove all parts that depend on more than ``keep`` outcomes of the current history."""
     cuts: dict[str, Cut] = {}
     said, marked_until, told = Counter[str](), Counter[str](), 0

@@ -13,12 +13,12 @@ from actorkit.errors import JournalCorrupt
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Removal, RemovalStore, gaps_of
-from actorkit.persistence.origins import DELETED, ORIGIN_NAMES
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.workflow.history import RunHistory
-from actorkit.workflow.records import Phase
-from actorkit.workflow.stored import stored_state
+from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.state import Phase
+from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["Trimmer"]
 
@@ -73,7 +73,7 @@ class Trimmer:
         if not found or found[0].sequence != origin:
             # The shard's previous owner has removed it meanwhile.
             return None
-        if found[0].type not in ORIGIN_NAMES:
+        if found[0].type not in STREAM_START_NAMES:
             raise JournalCorrupt(f"Event {origin} of {stream} is listed as a deletion or checkpoint, but is neither.")
         is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
         is_end = is_end and not keeps_deletion
@@ -147,7 +147,7 @@ class Trimmer:
         if stream in self._runs:
             run = self._runs[stream]
         else:
-            state = await stored_state(self._store, RunHistory, stream)
+            state = await stored_state(self._store, RunEntity, stream)
             run = _Run(state.began_us, state.is_over, state.phase == Phase.WAITING) if state.phase else None
             if len(self._runs) >= _RUNS_CACHED_MAX:
                 self._runs.clear()
@@ -158,5 +158,5 @@ class Trimmer:
 def _cut(events: Sequence[Recorded], needless: int) -> int:
     """The number of events to remove. The rest starts at an origin, unless a history is too long for one removal."""
     most = min(needless, len(events) - 1)
-    at_origin = max((n for n in range(most + 1) if events[n].type in ORIGIN_NAMES), default=0)
+    at_origin = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)
     return at_origin or (most if most == len(events) - 1 else 0)

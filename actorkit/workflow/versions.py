@@ -16,7 +16,7 @@ import structlog
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.persistence.declaration import EntityType
-from actorkit.workflow.history import RunHistory
+from actorkit.workflow.entity import RunEntity
 
 __all__ = ["Versions"]
 
@@ -32,7 +32,7 @@ class Versions:
     def __init__(self, cluster: Cluster, types: Iterable[EntityType]) -> None:
         self._cluster = cluster
         classes = (each.cls for each in types)
-        workflows = (cls.workflow for cls in classes if issubclass(cls, RunHistory))
+        workflows = (cls.workflow for cls in classes if issubclass(cls, RunEntity))
         self._own: dict[str, int] = {each.name: each.version for each in workflows if each is not None}
         self._logged: dict[str, tuple[int, int]] = {}
         self._share()

@@ -12,8 +12,8 @@ import msgspec
 from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.persistence.encoding import Encoding
-from actorkit.workflow.outcomes import Request, StepOutcome, stored_refusal
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
 
 __all__ = [
     "ChildWait",
@@ -203,11 +203,11 @@ class Step(Generic[T]):
         return (
             outcome is not None
             and bool(outcome.refusal)
-            and not isinstance(stored_refusal(outcome.refusal), StepFailed)
+            and not isinstance(decode_rejection(outcome.refusal), StepFailed)
         )
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
         """True if the step has the same outcome however often it is started."""
         if not self.is_command:
             return False
-        return not outcome.refusal or stored_refusal(outcome.refusal).remembered
+        return not outcome.refusal or decode_rejection(outcome.refusal).remembered

@@ -22,7 +22,7 @@ _GROW = """
 
 
 def migrate(directory: Path, events: int) -> None:
-    journal = unpack_data("5eb834a", directory) / "journal.db"
+    journal = unpack_data("0.1.0", directory) / "journal.db"
     with closing(sqlite3.connect(journal, isolation_level=None)) as db:
         db.execute(_GROW, (events,))
     size_mb, begun_s = journal.stat().st_size / 1e6, time.perf_counter()

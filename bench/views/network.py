@@ -175,7 +175,7 @@ async def nodes_of(
     nodes = [Node(network, name, owners, settings or ReadModelSettings()) for name in names]
     for node in nodes:
         assert node.replicator is not None
-        node.replicator.peers_are(name for name in names if name != node.name)
+        node.replicator.set_peers(name for name in names if name != node.name)
     for node in nodes:
         await node.begin()
     return nodes

@@ -161,9 +161,9 @@ class Node:
         if on:
             vars(replicator).pop("published", None)
             replicator.start()
-            replicator.peers_are(peer.address for peer in self._system.clustering.remoting.peers)
+            replicator.set_peers(peer.address for peer in self._system.clustering.remoting.peers)
         else:
-            replicator.peers_are([])
+            replicator.set_peers([])
             await replicator.stop()
             replicator.published = lambda shard, key, data: None  # type: ignore[method-assign]
         return True

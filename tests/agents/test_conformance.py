@@ -8,9 +8,9 @@ from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
 from actorkit import ActorSystem, Run, workflow
 from actorkit.pydantic_ai import Durable
+from actorkit.workflow.host import _codec
 from actorkit.workflow.outcomes import decode_outcomes
-from actorkit.workflow.records import Rewound, Told
-from actorkit.workflow.runner import _codec
+from actorkit.workflow.state import Rewound, Told
 
 pytestmark = pytest.mark.slow
 

@@ -27,7 +27,7 @@ def turn(release, directory):
 
 
 def test_each_release_replays_the_requests_tool_calls_and_closures_of_the_other(tmp_path):
-    released = unpack_release("e6edec2", tmp_path / "e6edec2")
+    released = unpack_release("0.2.0", tmp_path / "0.2.0")
     assert turn(released, tmp_path) == ["looked up 1", "waiting"]
     assert turn(PROJECT, tmp_path) == ["looked up 2", "waiting"]
     assert turn(released, tmp_path) == ["looked up 3", "01 02 03"]

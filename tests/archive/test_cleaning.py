@@ -331,6 +331,6 @@ async def test_release_0_2_0_reads_a_cleaned_archive(store, url, cold, tmp_path)
     assert (await run_on(1, store, cold, **AT_ONCE)).deleted_files == 3
     (released := tmp_path / "released").mkdir()
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", OLD_READER, url, cwd=unpack_release("e6edec2", released), stdout=asyncio.subprocess.PIPE
+        sys.executable, "-c", OLD_READER, url, cwd=unpack_release("0.2.0", released), stdout=asyncio.subprocess.PIPE
     )
     assert (await process.communicate())[0].splitlines()[-1] == b"3 [] 3"

@@ -207,7 +207,7 @@ def test_an_idle_client_holds_one_connection(site, postgres):
     block_until(lambda: asyncio.run(connections()) == 0)
 
 
-def test_a_client_calls_and_follows_through_a_node_of_7f5fd7a(tmp_path):
+def test_a_client_calls_and_follows_through_a_node_of_0_1_1(tmp_path):
     site = Site(tmp_path, f"sqlite:///{tmp_path}/stock.db")
     old = (tmp_path / "stock.py").read_text().replace("Client, ", "").replace("client = Client(JOURNAL)", "")
     serve = """
@@ -220,7 +220,7 @@ async def main():
 actorkit.run(main())
 """
     (tmp_path / "old.py").write_text(old + serve)
-    released = {"PYTHONPATH": str(unpack_release("7f5fd7a", tmp_path / "7f5fd7a"))}
+    released = {"PYTHONPATH": str(unpack_release("0.1.1", tmp_path / "0.1.1"))}
     with site.running("old.py", environment=released, stdout=subprocess.PIPE) as node:
         assert node.stdout.readline() == b"False\n"
         assert site.output(f"""{WARM_UP}

@@ -8,7 +8,9 @@ from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
-CLUSTER_RELEASES = ("7f5fd7a", "e6edec2")
+COMMITS = {"0.1.0": "5eb834a", "0.1.1": "7f5fd7a", "0.2.0": "e6edec2"}
+"""The commit of each release. The recorded journals, surfaces and wire messages are named after these commits."""
+CLUSTER_RELEASES = ("0.1.1", "0.2.0")
 """The releases whose nodes can share a cluster with the working tree."""
 
 
@@ -18,20 +20,22 @@ def _git(commit, *arguments):
     return done.stdout
 
 
-def released_file(commit, path):
-    """Returns the text of one file of a released commit."""
+def released_file(release, path):
+    """Returns the text of one file of a release."""
+    commit = COMMITS.get(release, release)
     return _git(commit, "show", f"{commit}:{path}").decode()
 
 
-def unpack_release(commit, directory):
-    """Writes the files of a released commit into ``directory``, and returns it."""
+def unpack_release(release, directory):
+    """Writes the files of a release into ``directory``, and returns it."""
+    commit = COMMITS.get(release, release)
     with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
         files.extractall(directory, filter="data")
     return directory
 
 
-def unpack_data(commit, directory):
+def unpack_data(release, directory):
     """Writes the data that a release stored into ``directory``, and returns it."""
-    for packed in (JOURNALS / commit).glob("*.gz"):
+    for packed in (JOURNALS / COMMITS[release]).glob("*.gz"):
         (directory / packed.stem).write_bytes(gzip.decompress(packed.read_bytes()))
     return directory

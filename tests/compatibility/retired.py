@@ -1,6 +1,6 @@
 """The parts of a release that could not be kept: patterns of the surface check's output, each with its replacement.
 
-Only 5eb834a has any, because its successor was released without them. Do not add to this list: deprecate instead.
+Only 0.1.0 has any, because its successor was released without them. Do not add to this list: deprecate instead.
 """
 
 

@@ -11,7 +11,7 @@ import actorkit
 from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
 from actorkit._compat.install import OLD_MODULES, OLD_NAMES
 from actorkit._compat.names import Gone
-from actorkit._compat.settings import retired_defaults
+from actorkit._util.retired_settings import retired_defaults
 from actorkit.testing import Probe, given
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -1,4 +1,4 @@
-"""Release 7f5fd7a can use a journal with newer revisions, until the journal is marked as using a feature."""
+"""Release 0.1.1 can use a journal with newer revisions, until the journal is marked as using a feature."""
 
 import asyncio
 import sqlite3
@@ -44,7 +44,7 @@ asyncio.run(main())
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    return unpack_release("7f5fd7a", tmp_path_factory.mktemp("7f5fd7a"))
+    return unpack_release("0.1.1", tmp_path_factory.mktemp("0.1.1"))
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -16,9 +16,9 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-@pytest.mark.parametrize("commit", CLUSTER_RELEASES)
-async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, commit, engine, request):
-    released = unpack_release(commit, tmp_path / commit)
+@pytest.mark.parametrize("version", CLUSTER_RELEASES)
+async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, version, engine, request):
+    released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:
         if engine == "postgres":
             server = request.getfixturevalue("postgres")

@@ -1,6 +1,6 @@
 """The programs in the docs of earlier releases run unchanged.
 
-``programs/`` holds those of 5eb834a, and a golden file of that release. Those of e6edec2 are read from its manual.
+``programs/`` holds those of 0.1.0, and a golden file of that release. Those of 0.2.0 are read from its manual.
 """
 
 import asyncio
@@ -86,8 +86,8 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_reader_can_follow_the_manual_of_e6edec2(tmp_path):
-    manual = unpack_release("e6edec2", tmp_path / "e6edec2") / "docs"
+def test_a_reader_can_follow_the_manual_of_0_2_0(tmp_path):
+    manual = unpack_release("0.2.0", tmp_path / "0.2.0") / "docs"
     pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]
     assert len(pages) > 20
     for page in pages:

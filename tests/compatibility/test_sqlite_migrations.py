@@ -1,4 +1,4 @@
-"""Migrations of SQLite journals, on a file that 5eb834a wrote."""
+"""Migrations of SQLite journals, on a file that 0.1.0 wrote."""
 
 import asyncio
 import signal
@@ -20,7 +20,7 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal, migrations
 from actorkit.persistence.records import decode_outcome
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 from tests.compatibility.history import PROJECT, unpack_data
 
 RECORDS = 1205
@@ -28,7 +28,7 @@ RECORDS = 1205
 
 @pytest.fixture
 def old(tmp_path):
-    return unpack_data("5eb834a", tmp_path) / "journal.db"
+    return unpack_data("0.1.0", tmp_path) / "journal.db"
 
 
 def sql(file, statement, *parameters):

@@ -68,7 +68,7 @@ asyncio.run(main())
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    return unpack_release("e6edec2", tmp_path_factory.mktemp("e6edec2"))
+    return unpack_release("0.2.0", tmp_path_factory.mktemp("0.2.0"))
 
 
 async def keys(release, url, words):

@@ -10,7 +10,7 @@ import uvloop
 
 from actorkit import ActorSystem, Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
-from actorkit.workflow.execution import Execution, Returned
+from actorkit.workflow.execution import FunctionExecution, Returned
 from actorkit.workflow.outcomes import StepOutcome
 
 
@@ -25,7 +25,7 @@ def outcome_of(asked):
 
 def played(body):
     """Runs a function to its end. Each step returns its own key, and the oldest open step returns first."""
-    with closing(Execution("played/p", 0)) as execution:
+    with closing(FunctionExecution("played/p", 0)) as execution:
         execution.run(body)
         while execution.ending is None:
             execution.tell(outcome_of(next(iter(execution.open.values()))))
@@ -74,7 +74,7 @@ def test_the_outer_task_goes_on_after_an_error_of_the_inner_loop(runner):
 
     async def outer():
         task = asyncio.current_task()
-        with closing(Execution("played/p", 0)) as execution:
+        with closing(FunctionExecution("played/p", 0)) as execution:
             execution.run(body())
             assert isinstance(execution.ending.error, ValueError)
         assert asyncio.current_task() is task
@@ -94,7 +94,7 @@ def test_a_function_that_is_dropped_inside_a_task_ends_in_its_own_task(runner):
             seen.append(asyncio.current_task() is own)
 
     async def outer():
-        with closing(Execution("played/p", 0)) as execution:
+        with closing(FunctionExecution("played/p", 0)) as execution:
             execution.run(body())
 
     runner.run(outer())

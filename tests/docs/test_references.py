@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from actorkit import ActorSystem, SystemSettings
-from actorkit._compat.settings import retired_defaults
+from actorkit._util.retired_settings import retired_defaults
 from actorkit.cli.main import main
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics

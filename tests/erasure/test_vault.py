@@ -22,8 +22,8 @@ from pydantic import BaseModel
 from actorkit import Sealed, Vault
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, SubjectErased, VaultError
-from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.history import plain
+from actorkit.serialization.encoding import Encoding
 
 
 class Files:

@@ -12,9 +12,9 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
+from actorkit._postgres.engine import create_engine
 from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.journal.postgres.engine import create_engine
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections

@@ -17,9 +17,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, CallError
+from actorkit._postgres.address import parse_address
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.journal.postgres.address import parse_address
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections, Table, key, on
@@ -202,7 +202,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Append, NewEvent
 
 async def main():
-    assert "7f5fd7a" in actorkit.__file__
+    assert "0.1.1" in actorkit.__file__
     journal = PostgresJournal(sys.argv[1], schema=sys.argv[2])
     await journal.open(4)
     await journal.announce("me", b"", joins=True)
@@ -216,8 +216,8 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_7f5fd7a(postgres, tmp_path):
-    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, tmp_path):
+    released = unpack_release("0.1.1", tmp_path / "0.1.1")
     schema, (role, url) = postgres.new_schema(), await new_role(postgres)
     command = [sys.executable, "-c", CREATE_WITH_A_RELEASE, postgres.url, schema]
     environment = os.environ | {"PYTHONPATH": str(released)}

@@ -8,10 +8,10 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorSystem
+from actorkit._postgres.address import Host, parse_address
+from actorkit._postgres.engine import create_engine
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.journal.postgres.address import Host, parse_address
-from actorkit.journal.postgres.engine import create_engine
 from actorkit.journal.protocols import Appended
 from actorkit.projection import Projections
 from actorkit.testing.contract.journal import some_append, take_shards

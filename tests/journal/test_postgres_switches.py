@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncpg
 import pytest
 
+from actorkit._postgres.servers import Servers
+from actorkit._postgres.session import Session
+from actorkit._postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.append import _APPEND_ONE
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.lineage import Lineage
 from actorkit.journal.postgres.schema import FUNCTIONS
-from actorkit.journal.postgres.servers import Servers
-from actorkit.journal.postgres.session import Session
 from actorkit.testing.contract.journal import take_shards
 from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
@@ -124,7 +124,7 @@ async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_g
             failing.test_a_commit_that_did_not_wait_for_the_standby_is_uncertain,
         ),
         (
-            Lineage,
+            Succession,
             "is_replaced",
             lambda self, seen: False,
             failing.test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted,

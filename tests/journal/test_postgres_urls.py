@@ -2,8 +2,8 @@
 
 import pytest
 
+from actorkit._postgres.address import parse_address
 from actorkit.errors import ConfigurationError
-from actorkit.journal.postgres.address import parse_address
 from actorkit.journal.urls import journal_from_url, redact
 
 

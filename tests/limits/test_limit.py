@@ -10,12 +10,13 @@ import pytest
 import actorkit
 from actorkit import Limit, Rejected, Rule, Run, RunCancelled, step, workflow
 from actorkit.errors import ConfigurationError, DeclarationError
-from actorkit.limits import gate, list_limits, read_limit
+from actorkit.limits import entity as gate
+from actorkit.limits import list_limits, read_limit
 from actorkit.persistence.records import decode_metadata
 from actorkit.testing import killed_everywhere, replayed_everywhere, to
-from actorkit.workflow.execution import Execution
-from actorkit.workflow.history import RunHistory
-from actorkit.workflow.stored import stored_state
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.execution import FunctionExecution
+from actorkit.workflow.stored_state import stored_state
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.workflow.kit import Approval, reaches, restarted, settings
 
@@ -92,9 +93,11 @@ async def test_the_rate_of_a_key_holds_while_runs_queue_for_the_total(actor_syst
 
 
 async def test_a_high_rate_is_reached_although_reminders_come_late(actor_system, monkeypatch):
-    remind = gate.Gate.remind
+    remind = gate.LimitEntity.remind
     monkeypatch.setattr(
-        gate.Gate, "remind", lambda self, *args, after: remind(self, *args, after=after + timedelta(milliseconds=20))
+        gate.LimitEntity,
+        "remind",
+        lambda self, *args, after: remind(self, *args, after=after + timedelta(milliseconds=20)),
     )
     declare(Rule(per_second=500))
     system = await actor_system()
@@ -138,11 +141,11 @@ def test_a_run_under_limits_replays_alike_and_survives_a_crash_at_every_point():
     replayed_everywhere(to(lim_fan_out, "f").start(2))
 
 
-async def test_a_permit_is_freed_if_its_run_ends_without_a_notice_as_on_7f5fd7a(actor_system, monkeypatch):
+async def test_a_permit_is_freed_if_its_run_ends_without_a_notice_as_on_0_1_1(actor_system, monkeypatch):
     system = await actor_system()
     runs = [await start(system, "r0", 10_000), await start(system, "r1")]
     await asyncio.sleep(5)
-    monkeypatch.setattr(RunHistory, "_wake_watchers", lambda _: None)
+    monkeypatch.setattr(RunEntity, "_wake_watchers", lambda _: None)
     await runs[0].terminate()
     async with asyncio.timeout(700):
         await finish(system, runs[1:])
@@ -321,7 +324,7 @@ async def test_a_wait_that_times_out_leaves_no_ticket_and_no_signal(actor_system
     first = await start(system, "first")
     await system.get(lim_impatient, "i").start(seconds)
     await finish(system, [first])
-    state = await stored_state(system.store, RunHistory, "lim_impatient/i")
+    state = await stored_state(system.store, RunEntity, "lim_impatient/i")
     assert (state.phase, state.signals) == ("waiting", [])
 
 
@@ -377,10 +380,10 @@ async def test_waiting_runs_leave_nothing_for_the_garbage_collector(actor_system
     gc.collect()
     gc.disable()
     try:
-        before = sum(isinstance(each, Execution) for each in gc.get_objects())
+        before = sum(isinstance(each, FunctionExecution) for each in gc.get_objects())
         for n in range(20):
             await start(system, f"r{n}")
-        assert sum(isinstance(each, Execution) for each in gc.get_objects()) - before == 1
+        assert sum(isinstance(each, FunctionExecution) for each in gc.get_objects()) - before == 1
     finally:
         gc.enable()
     await finish(system, [system.get(lim_job, "r19")])

@@ -26,7 +26,8 @@ from actorkit import (
     query,
     workflow,
 )
-from actorkit.limits import gate, read_limit
+from actorkit.limits import entity as gate
+from actorkit.limits import read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.support.tiers import slow_after

@@ -7,9 +7,10 @@ from datetime import datetime, timedelta
 import pytest
 
 from actorkit import ActorSystem, Cron, Debounce, Rule, Run, Schedule, workflow
-from actorkit.limits import gate, read_limit
-from actorkit.limits.gate import Gate
-from actorkit.workflow.stored import stored_state
+from actorkit.limits import entity as gate
+from actorkit.limits import read_limit
+from actorkit.limits.entity import LimitEntity
+from actorkit.workflow.stored_state import stored_state
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use  # noqa: F401
 from tests.retention.conftest import journal  # noqa: F401
 from tests.retention.kit import MovableClock, faults_of
@@ -57,7 +58,7 @@ async def test_steady_work_reaches_a_steady_size(actor_system, monkeypatch):
         before,
         after,
     )
-    assert len((await stored_state(system.store, Gate, f"actorkit.limit/{NAME}")).keys) <= 2
+    assert len((await stored_state(system.store, LimitEntity, f"actorkit.limit/{NAME}")).keys) <= 2
 
 
 async def test_removed_schedules_and_quiet_keys_leave_nothing_and_a_paused_schedule_stays(actor_system):

@@ -1,5 +1,5 @@
 """One program for two releases. The working tree leaves events, a reminder and an open run with context, and then calls
-a node of 7f5fd7a with context. See test_context.py."""
+a node of 0.1.1 with context. See test_context.py."""
 
 import asyncio
 import sys

@@ -14,9 +14,9 @@ import pytest
 from actorkit import ActorSystem, PersistentActor, Rejected, SystemSettings, command, published, query
 from actorkit.errors import ConfigurationError, HandlerFailed, Overloaded
 from actorkit.ids import shard_of
-from actorkit.persistence.encoding import CONTENT_MAX_BYTES
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.remoting.settings import RemotingSettings
+from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.wire.frames import WireSettings
 from tests.node.test_node_of_a_cluster import two
 from tests.persistence.actors import AccountState, Noted

@@ -49,7 +49,7 @@ async def samples(tmp_path):
         await system.get(OtelTill, "o").total()
 
         async def has_started():
-            return system.courier.delivered
+            return system.relay.delivered
 
         await until(has_started)
         await system.get(otel_settle, "o").result()

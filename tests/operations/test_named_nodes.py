@@ -126,7 +126,7 @@ run(main(*sys.argv[1:]))
 @pytest.mark.slow
 @pytest.mark.parametrize(("command", "console"), [("new", "on"), ("new", "off"), ("0.2.0", "on")])
 def test_drain_stops_the_right_node_during_an_upgrade(tmp_path, command, console):
-    releases = [unpack_release("e6edec2", tmp_path / "e6edec2"), PROJECT]
+    releases = [unpack_release("0.2.0", tmp_path / "0.2.0"), PROJECT]
     nodes, client = releases if command == "new" else reversed(releases)
 
     def python(release, *arguments):

@@ -167,7 +167,7 @@ async def test_all_pending_messages_and_reminders_are_counted(engine, request, t
         url = f"{request.getfixturevalue('postgres').url}&schema=changed_commands"
     old = version()
     async with ActorSystem(url, shards=4, entities=[old]) as system:
-        system.courier.close()
+        system.relay.close()
         await system.get(old, "h").place(600, 700)
     new = version("renamed")
     with pytest.raises(PendingCallMismatch, match="changed-hold.release, 1,300 pending"):  # noqa: RUF043
@@ -219,7 +219,7 @@ async def test_a_message_to_a_command_with_a_reply_is_delivered_quietly_across_n
     for number in range(16):
         await cluster.get(hold, f"h{number}").place(0, 1)
     await asyncio.sleep(5)
-    relays = [node.system.courier for node in cluster.world.nodes]
+    relays = [node.system.relay for node in cluster.world.nodes]
     assert await cluster.get(hold, "other").free() == 32
     assert all(relay.delivered for relay in relays)
     assert [relay.failed for relay in relays] == [0, 0]

@@ -203,7 +203,7 @@ async def test_messages_that_come_while_others_are_delivered_follow_at_once(
 async def test_no_more_lanes_are_served_at_a_time_than_may_be(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal, deliveries_max=10)
     under_way: Counter[int] = Counter()
-    Parrot.listening = lambda: under_way.update([system.courier.under_way])
+    Parrot.listening = lambda: under_way.update([system.relay.under_way])
     await asyncio.gather(*(system.get(Parrot, f"a{number}").tell(f"b{number}", ["1", "2"]) for number in range(200)))
     began_s = asyncio.get_running_loop().time()
     await spin_until(lambda: len(Parrot.tried) == 400)
@@ -234,7 +234,7 @@ async def test_a_message_with_nothing_before_it_waits_for_no_read_and_comes_once
     await asked.wait()
     Parrot.listening = handled.set
     await system.get(Parrot, "a").tell("b", ["1"])
-    await spin_until(lambda: system.courier.delivered == 1)
+    await spin_until(lambda: system.relay.delivered == 1)
     assert len(found) == 1
     may_end.set()
     await hears(system, "b", ["a: 1"])
@@ -260,7 +260,7 @@ async def test_a_message_that_is_sent_while_its_lane_is_read_follows_at_once(
     await system.get(Parrot, "a").tell("b", ["3"])
     may_end.set()
     async with asyncio.timeout(1):
-        await spin_until(lambda: system.courier.delivered == 3)
+        await spin_until(lambda: system.relay.delivered == 3)
 
 
 async def test_large_messages_follow_smaller_ones_at_once_and_few_are_under_way(
@@ -269,24 +269,24 @@ async def test_large_messages_follow_smaller_ones_at_once_and_few_are_under_way(
     monkeypatch.setattr("actorkit.outbox.relay._UNDER_WAY_MAX_BYTES", 150_000)
     system = await nodes.start(journal)
     under_way: set[int] = set()
-    Parrot.listening = lambda: under_way.add(system.courier.under_way)
+    Parrot.listening = lambda: under_way.add(system.relay.under_way)
     sizes = [(n, size) for n in range(5) for size in (100_000, 990_000)]
     await asyncio.gather(*(system.get(Parrot, "a").tell(f"b{n}", ["x" * size]) for n, size in sizes))
     async with asyncio.timeout(1):
-        await spin_until(lambda: system.courier.delivered == 10)
+        await spin_until(lambda: system.relay.delivered == 10)
     assert max(under_way) <= 2
 
 
 async def test_messages_that_never_end_leave_room_for_reminders(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal, deliveries_max=4)
     under_way: set[int] = set()
-    Parrot.listening = lambda: under_way.add(system.courier.under_way)
+    Parrot.listening = lambda: under_way.add(system.relay.under_way)
     await system.get(Parrot, "c").note("wake up", 0.05)
     for turn in range(100):
         await asyncio.gather(*(system.get(Parrot, f"a{n}").tell(f"b{turn}", ["1"]) for n in range(10)))
         await asyncio.sleep(0.001)
     assert await system.get(Parrot, "c").heard() == ["itself: wake up"]
-    await spin_until(lambda: system.courier.delivered == 1_001)
+    await spin_until(lambda: system.relay.delivered == 1_001)
     assert max(under_way) <= 4
 
 
@@ -337,7 +337,7 @@ async def test_counts_of_empty_lanes_do_not_keep_a_long_one_from_being_counted(
     a = system.get(Parrot, "a")
     await system.served()
     # As is left of lanes whose last message was read before its sender heard that it is stored.
-    for waiting in system.courier._waiting.values():
+    for waiting in system.relay._waiting.values():
         waiting.update({("x", "y"): 1, ("x", "z"): 1})
     await asyncio.sleep(system.settings.sharding.due_poll_s + 1)
     Parrot.deaf.add("b")
@@ -347,7 +347,7 @@ async def test_counts_of_empty_lanes_do_not_keep_a_long_one_from_being_counted(
     with pytest.raises(Overloaded):
         await a.tell("b", ["one more"])
     Parrot.deaf.clear()
-    await spin_until(lambda: system.courier.delivered == 5)
+    await spin_until(lambda: system.relay.delivered == 5)
 
 
 async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(

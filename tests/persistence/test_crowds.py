@@ -74,7 +74,7 @@ async def test_what_is_sent_while_the_journal_is_read_is_delivered_at_once(nodes
 
     await asyncio.gather(*map(sender, range(20)))
     receivers = [system.get(Sender, f"to {number}") for number in range(20)]
-    await spin_until(lambda: system.courier.delivered == 1_000)
+    await spin_until(lambda: system.relay.delivered == 1_000)
     assert [await receiver.balance() for receiver in receivers] == [50] * 20
 
 

@@ -218,7 +218,7 @@ async def test_steps_that_may_have_run_are_looked_up_together_and_never_expire(n
 
     def step(number, attempt):
         call = put(account, f"run/{number}#1")
-        call.driver = shard.number, shard.tenure
+        call.fence = shard.number, shard.tenure
         return sent(system, call, attempt=attempt)
 
     assert await asyncio.gather(*(step(number, 1) for number in range(200))) == list(range(1, 201))

@@ -187,8 +187,8 @@ async def test_an_entity_that_was_sent_what_it_cannot_handle_is_freed(nodes: Nod
     await system.get(Account, "a").balance()
     await system.get(Mistaken, "m").mistake()
     await asyncio.sleep(1)
-    assert system.courier.failed == 1
-    system.courier.close()
+    assert system.relay.failed == 1
+    system.relay.close()
     await asyncio.sleep(15)
     assert activations(system) == {}
 

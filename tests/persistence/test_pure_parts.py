@@ -19,9 +19,9 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, RunNote
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.gate import Answer, settle
-from actorkit.persistence.signatures import Signature
+from actorkit.persistence.output_gate import Answer, settle
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.signatures import Signature
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps
 

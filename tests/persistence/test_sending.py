@@ -303,14 +303,14 @@ async def test_a_message_that_has_nobody_to_pass_on_to_holds_up_those_behind_it(
     sender = system.get(Sender, "s")
     account = system.get(Account, "next")
     full = [True]
-    check_lane = system.region._services.check_lane
+    check_channel = system.region._services.check_channel
 
     def check(shard: int, sender: str, target: str) -> None:
         if full and target == "account/next":
             raise Overloaded("the lane", limit=3)
-        check_lane(shard, sender, target)
+        check_channel(shard, sender, target)
 
-    system.region._services.check_lane = check
+    system.region._services.check_channel = check
     await sender.send_all([("1", ""), ("2", "pass on"), ("3", ""), ("4", "pass on")])
     await asyncio.sleep(10)
     assert await received(system, 0) == ["1"]
@@ -517,7 +517,7 @@ async def test_what_was_stored_by_some_other_release_and_cannot_be_read_harms_no
     await system.get(Sender, "s").send_all([("1", "")], "other")
     assert await received(system, 1, "other") == ["1"]
     await asyncio.sleep(10)
-    assert 1 <= system.courier.failed <= 5
+    assert 1 <= system.relay.failed <= 5
     assert nodes.fatal == []
     for number in range(3):
         await system.get(Sender, "s").send_all([(f"{number}", "")], "third")
@@ -530,7 +530,7 @@ async def test_stopping_while_messages_are_under_way_loses_and_says_nothing(node
     await system.get(Sender, "s").send_all([("1", ""), ("2", "")])
     journal.reads_gate = asyncio.Event()
     await turns()
-    assert system.courier.under_way == 1
+    assert system.relay.under_way == 1
     await system.stop()
     system = await nodes.start(ScriptedJournal(journal.inner))
     await system.served()

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, State, applies, command, field, query
-from actorkit.persistence.meaning import shared
+from actorkit.serialization.values import find_shared_object
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until
 
@@ -284,10 +284,12 @@ async def test_an_object_in_two_places_of_a_state_stays_one(nodes: Nodes) -> Non
 def test_what_is_in_two_places_is_named_if_it_can_be_changed() -> None:
     basket, word = Basket(), "x" * 100
     assert (
-        shared(Baskets([basket], basket))
+        find_shared_object(Baskets([basket], basket))
         == "all[...] is the same object as newest, but would be read back as a separate copy"
     )
-    assert shared(Baskets([basket, basket])) is not None
-    assert shared({"a": basket.words, "b": ([basket.words],)}) is not None
+    assert find_shared_object(Baskets([basket, basket])) is not None
+    assert find_shared_object({"a": basket.words, "b": ([basket.words],)}) is not None
     frozen = Counted(word)
-    assert shared([Basket([word, word]), Basket([word]), frozen, frozen, (1, 2), (1, 2), None, 10**9]) is None
+    assert (
+        find_shared_object([Basket([word, word]), Basket([word]), frozen, frozen, (1, 2), (1, 2), None, 10**9]) is None
+    )

@@ -24,7 +24,6 @@ START_MAX_S = 60.0
 CAPACITY_SERVICE = ("examples.capacity_service", "node")
 
 
-
 class NodeProcess:
     """One node, through as many lives as it is given, on the same ports."""
 

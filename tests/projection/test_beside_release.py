@@ -48,10 +48,10 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", ["7f5fd7a", "e6edec2"])
-async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url, commit):
+@pytest.mark.parametrize("version", ["0.1.1", "0.2.0"])
+async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url, version):
     journal, items = f"sqlite:///{tmp_path}/j.db", table(indexes=["n"], status=(Literal["open", "paid"], "paid"))
-    release, pipe = unpack_release(commit, tmp_path), asyncio.subprocess.PIPE
+    release, pipe = unpack_release(version, tmp_path), asyncio.subprocess.PIPE
     options = {"cwd": release, "env": {**os.environ, "PYTHONPATH": str(release)}, "stdin": pipe, "stdout": pipe}
     async with ActorSystem(journal, shards=2) as system:
         old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD, journal, url, **options)

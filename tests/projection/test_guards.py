@@ -113,7 +113,7 @@ async def test_a_changed_type_is_refused_and_an_added_index_is_created(system, u
 
 
 async def test_json_columns_of_the_previous_release_are_shown_as_their_base_types(system, url):
-    # An optional union of unrelated types is stored as 7f5fd7a stored Literal and NewType.
+    # An optional union of unrelated types is stored as 0.1.1 stored Literal and NewType.
     old = table(status=(str | list[int], "paid"), n=(int | list[int], 0))
     await run(system, url, old, "UPDATE actorkit_projection SET json_columns = NULL")
     new = table(indexes=["status"], status=(Literal["open", "paid"], "paid"), n=(NewType("Count", int), 0))

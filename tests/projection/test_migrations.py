@@ -1,4 +1,4 @@
-"""The bookkeeping tables have a version, and those of release 7f5fd7a are migrated."""
+"""The bookkeeping tables have a version, and those of release 0.1.1 are migrated."""
 
 import asyncio
 from datetime import UTC, datetime

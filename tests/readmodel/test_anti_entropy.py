@@ -144,10 +144,10 @@ def test_who_learns_of_a_node_later_than_it_was_asked_by_it_is_asked_again_at_on
         village.commit(shard, f"pool/availability/p{shard}")
     [first] = village.nodes
     second = village.join()
-    first.do(first.core.peers_are([], village.now_s))
+    first.do(first.core.set_peers([], village.now_s))
     village.run(0.1)
     assert village.differences()
-    first.do(first.core.peers_are([second.address], village.now_s))
+    first.do(first.core.set_peers([second.address], village.now_s))
     assert village.run(1.0, until=lambda: not village.differences()) < 0.1
 
 
@@ -214,7 +214,7 @@ def one_and_its_peer(keys: int = 1, **settings: int) -> tuple[Node, Updates]:
     village.run(1.0)
     for number in range(keys):
         node.publish(0, f"a/b/{number}", stamp_of(1, 1))
-    node.core.peers_are(["peer"], 0.0)
+    node.core.set_peers(["peer"], 0.0)
     return node, sent(node.core.take("peer", Want(GENERATION, 0, {0: NOTHING}), 0.0))
 
 
@@ -241,7 +241,7 @@ def test_one_message_is_on_its_way_to_a_peer_at_a_time_and_what_waits_for_it_is_
 def test_what_is_larger_than_a_message_travels_in_pieces_and_begins_again_where_one_is_lost() -> None:
     node, message = one_and_its_peer(keys=500, batch_bytes=1000)
     reader = Village(7, nodes=1, shards=1).nodes[0]
-    reader.core.peers_are(["peer"], 0.0)
+    reader.core.set_peers(["peer"], 0.0)
     pieces = [message]
     while pieces[-1].more:
         pieces.append(sent(node.core.take("peer", Want(GENERATION, pieces[-1].number, {}), 0.0)))

@@ -14,7 +14,7 @@ import pytest
 from actorkit import ActorSystem, PersistentActor, SystemSettings, command, published
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable, OutcomeUnknown
 from actorkit.journal.protocols import Append, AppendResult, StoredSnapshot
-from actorkit.persistence import opening
+from actorkit.persistence import activation as opening
 from actorkit.persistence.published import Published
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.replicator import Replicator

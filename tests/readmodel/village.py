@@ -152,7 +152,7 @@ class Village(VirtualTime):
     def _tell_peers(self) -> None:
         for node in self.living:
             others = [other.address for other in self.living if other is not node]
-            node.do(node.core.peers_are(others, self.now_s))
+            node.do(node.core.set_peers(others, self.now_s))
 
     def _round(self, node: Node) -> None:
         if node.alive:

@@ -13,9 +13,9 @@ from actorkit.errors import ConfigurationError
 from actorkit.ids import NodeId
 from actorkit.remoting import RemotingSettings
 from actorkit.remoting.arbitration import Applicant, Existing, admits
-from actorkit.remoting.outbox import Outbox
 from actorkit.remoting.route import Backoff, Route, RouteInput, RouteState
 from actorkit.remoting.security import Admission, host_and_port
+from actorkit.remoting.send_queue import SendQueue
 
 A, B = NodeId("a", "1"), NodeId("b", "1")
 B_AGAIN = NodeId("b", "2")
@@ -61,31 +61,31 @@ def test_waits_grow_to_a_limit_and_never_below_half() -> None:
 
 @given(st.lists(st.binary(min_size=1, max_size=60), max_size=100), st.sampled_from([0.5, 1.0, 2.0]))
 def test_an_outbox_keeps_order_and_bounds_and_cuts_batches(payloads: list[bytes], fill: float) -> None:
-    outbox = Outbox(max_messages=50, max_bytes=1500, batch_max_bytes=100)
-    taken = [payload for payload in payloads if outbox.offer(payload, fill)]
-    assert len(taken) == len(outbox) <= 50 * fill
-    assert sum(map(len, taken)) == outbox.size_bytes <= 1500 * fill
+    send_queue = SendQueue(max_messages=50, max_bytes=1500, batch_max_bytes=100)
+    taken = [payload for payload in payloads if send_queue.offer(payload, fill)]
+    assert len(taken) == len(send_queue) <= 50 * fill
+    assert sum(map(len, taken)) == send_queue.size_bytes <= 1500 * fill
     batches: list[list[bytes]] = []
-    while outbox:
-        batches.append(outbox.take_batch())
+    while send_queue:
+        batches.append(send_queue.take_batch())
     assert [payload for batch in batches for payload in batch] == taken
     assert all(sum(map(len, batch)) <= 100 or len(batch) == 1 for batch in batches)
-    assert outbox.size_bytes == 0
+    assert send_queue.size_bytes == 0
 
 
 @given(st.lists(st.tuples(st.binary(min_size=1, max_size=60), st.booleans()), max_size=100))
 def test_what_is_urgent_leaves_an_outbox_first(payloads: list[tuple[bytes, bool]]) -> None:
-    outbox = Outbox(max_messages=100, max_bytes=1 << 20, batch_max_bytes=100)
-    assert all(outbox.offer(payload, urgent=urgent) for payload, urgent in payloads)
+    send_queue = SendQueue(max_messages=100, max_bytes=1 << 20, batch_max_bytes=100)
+    assert all(send_queue.offer(payload, urgent=urgent) for payload, urgent in payloads)
     left: list[bytes] = []
-    while outbox:
-        left += outbox.take_batch()
+    while send_queue:
+        left += send_queue.take_batch()
     assert left == [payload for payload, urgent in payloads if urgent] + [p for p, urgent in payloads if not urgent]
-    assert outbox.size_bytes == 0
+    assert send_queue.size_bytes == 0
 
 
 def test_what_moves_to_another_outbox_keeps_its_order_and_what_finds_no_room_is_counted() -> None:
-    first, second = (Outbox(max_messages=3, max_bytes=100, batch_max_bytes=100) for _ in range(2))
+    first, second = (SendQueue(max_messages=3, max_bytes=100, batch_max_bytes=100) for _ in range(2))
     second.offer(b"0")
     for payload in (b"1", b"2", b"3"):
         first.offer(payload)

@@ -72,7 +72,7 @@ async def test_diff_exports_the_lost_events_and_rejections(urls):
     assert (result.exit_code, result.stderr) == (0, "lost records: 2 (events: 1)\n")
 
 
-async def test_diff_exports_a_forwarded_reminder_that_7f5fd7a_stored_without_metadata(urls):
+async def test_diff_exports_a_forwarded_reminder_that_0_1_1_stored_without_metadata(urls):
     store = SqliteJournal(urls[0].removeprefix("sqlite:///"))
     await store.open(4)
     try:

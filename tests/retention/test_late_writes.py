@@ -24,7 +24,7 @@ from actorkit import (
 from actorkit.ids import PersistenceId
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.entity import HANDLERS
 from tests.retention.kit import MovableClock, faults_of
 
 KEEP = timedelta(hours=1)
@@ -96,7 +96,7 @@ async def test_late_calls_and_messages_leave_no_rows(tmp_path):
     async def pass_days():
         for _ in range(4):
             clock.skip(days=8)
-            system.courier.owes(0)
+            system.relay.owes(0)
             async with asyncio.timeout(60):
                 while rows(BUSY, clock.wall_us()):
                     await asyncio.sleep(0.01)

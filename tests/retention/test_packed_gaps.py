@@ -135,7 +135,7 @@ async def test_packed_gaps_agree_with_a_model(database, monkeypatch):  # noqa: F
 
 @pytest.mark.slow
 async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):  # noqa: F811
-    released, store = unpack_release("e6edec2", tmp_path / "released"), journal_from_url(database.url)
+    released, store = unpack_release("0.2.0", tmp_path / "released"), journal_from_url(database.url)
     await store.open(1)
     try:
         async with old(released, OLD_NODE, database.url) as process:

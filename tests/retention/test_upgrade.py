@@ -1,4 +1,4 @@
-"""Deletion on a PostgreSQL journal that release 7f5fd7a created, by a role that does not own the tables."""
+"""Deletion on a PostgreSQL journal that release 0.1.1 created, by a role that does not own the tables."""
 
 import asyncpg
 import pytest
@@ -15,7 +15,7 @@ from tests.retention.test_deletion import OFTEN
 async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_grant(postgres, tmp_path):
     role = postgres.new_schema()
     url = f"{postgres.url}&schema={role}"
-    async with old(unpack_release("7f5fd7a", tmp_path), OLD_NODE, url) as node:
+    async with old(unpack_release("0.1.1", tmp_path), OLD_NODE, url) as node:
         assert node.ready, node.said
         node.stdin.close()
         await node.wait()

@@ -1,4 +1,4 @@
-"""A node that 7f5fd7a can run: ``python old_node.py JOURNAL``. It serves until its input ends."""
+"""A node that 0.1.1 can run: ``python old_node.py JOURNAL``. It serves until its input ends."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Schedules and limits on SQLite and PostgreSQL: the command line, kill -9, and nodes of 7f5fd7a."""
+"""Schedules and limits on SQLite and PostgreSQL: the command line, kill -9, and nodes of 0.1.1."""
 
 import asyncio
 import json
@@ -181,8 +181,8 @@ async def old_node(release, url):
     [pytest.param("sqlite", marks=pytest.mark.slow), pytest.param("postgresql", marks=pytest.mark.long)],
     indirect=True,
 )
-async def test_what_lands_on_a_node_of_7f5fd7a_waits_and_is_not_lost(url, tmp_path):
-    release = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+async def test_what_lands_on_a_node_of_0_1_1_waits_and_is_not_lost(url, tmp_path):
+    release = unpack_release("0.1.1", tmp_path / "0.1.1")
     async with old_node(release, url):
         pass
     ids, plan = [f"s{n}" for n in range(8)], Cron("* * * * * *", overlap="allow", catch_up=1000).runs(sched_shared)
@@ -197,12 +197,12 @@ async def test_what_lands_on_a_node_of_7f5fd7a_waits_and_is_not_lost(url, tmp_pa
         later = Debounce(sched_shared, quiet=timedelta(seconds=3))
         debounced = [await later(system, id, datetime.now(UTC)) for id in ids]
         async with old_node(release, url):
-            failed = system.courier.failed
+            failed = system.relay.failed
             owners = {shard.owner for shard in await system.shards()}
             assert len(owners) == 2
 
             async def has_met_the_old_node():
-                return system.courier.failed > failed
+                return system.relay.failed > failed
 
             await until(has_met_the_old_node)
         gone = datetime.now(UTC)

@@ -47,7 +47,7 @@ async def only_these_run(system, *names):
 
 @pytest.mark.slow
 async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_path, monkeypatch):
-    release, url = unpack_release("e6edec2", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
+    release, url = unpack_release("0.2.0", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, schedules=schedules("kept", "added"))
     try:
         async with old_node(release, url, "kept", "dropped"):

@@ -15,8 +15,8 @@ import pytest
 from actorkit import ActorSystem, Event, HandlerFailed, PersistentActor, State, applies, command, query
 from actorkit.clock import SystemClock
 from actorkit.errors import DeclarationError, ValueTooLarge
-from actorkit.persistence.encoding import DEPTH_MAX
 from actorkit.problems import Problem
+from actorkit.serialization.encoding import DEPTH_MAX
 
 
 class Link(msgspec.Struct):
@@ -145,7 +145,7 @@ async def test_a_deeper_event_that_an_earlier_release_stored_is_still_read(
 ) -> None:
     url = f"sqlite:///{tmp_path}/garden.db"
     with monkeypatch.context() as earlier:
-        earlier.setattr("actorkit.persistence.encoding.DEPTH_MAX", 1_000)
+        earlier.setattr("actorkit.serialization.encoding.DEPTH_MAX", 1_000)
         async with ActorSystem(url) as system:
             await system.get(Nursery, "n").grow(300)
     async with ActorSystem(url) as system:

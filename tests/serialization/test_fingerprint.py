@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from actorkit.persistence.fingerprint import fingerprint
+from actorkit.serialization.fingerprint import fingerprint
 
 SHOP = '''
 """A shop."""
@@ -322,7 +322,7 @@ def test_it_is_the_same_in_every_process_whether_compiled_there_or_before(tmp_pa
     (package / "prices.py").write_text(PRICES)
     (package / "late.py").write_text(LATE)
     ask = (
-        "from shop.sales import Sales; from actorkit.persistence.fingerprint import fingerprint;"
+        "from shop.sales import Sales; from actorkit.serialization.fingerprint import fingerprint;"
         "print(fingerprint(Sales).hex())"
     )
     answers: set[str] = set()

@@ -26,9 +26,9 @@ from hypothesis import assume, example, given
 from hypothesis import strategies as st
 
 from actorkit.errors import DeclarationError
-from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.meaning import altered, canonical
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import canonical, find_alteration
 
 BERLIN = ZoneInfo("Europe/Berlin")
 
@@ -68,7 +68,7 @@ class Seat(NamedTuple):
 
 def same(value: Any, other: Any) -> bool:
     """True if nobody can tell one from the other."""
-    return value is other or (type(value) is type(other) and value == other and altered(value, other) is None)
+    return value is other or (type(value) is type(other) and value == other and find_alteration(value, other) is None)
 
 
 # ----------------------------------------------------------------------------------------------- types and their values
@@ -149,12 +149,12 @@ def test_a_value_comes_back_as_it_was_or_is_refused(typed: tuple[Any, Any]) -> N
     if refusal:
         assert "read back" in refusal
         return
-    assert altered(value, kept) is None
+    assert find_alteration(value, kept) is None
     assert msgspec.msgpack.encode(canonical(value)) == msgspec.msgpack.encode(canonical(kept))
     again = encoding.decode(data)
-    assert altered(kept, again) is None
+    assert find_alteration(kept, again) is None
     assert same(encoding.keep(kept)[1], kept) or "nan" in repr(kept)  # which equals nothing, itself included
-    assert altered(kept, encoding.decode(encoding.encode(kept))) is None
+    assert find_alteration(kept, encoding.decode(encoding.encode(kept))) is None
 
 
 class Named(msgspec.Struct):
@@ -216,9 +216,9 @@ def test_what_equals_a_value_of_the_declared_type_becomes_it(declared: Any, valu
 def test_a_large_state_is_compared_in_a_moment_and_the_one_difference_found() -> None:
     meant = {number: [Payment(number)] for number in range(20_000)}
     kept = {number: [Payment(number)] for number in range(20_000)}
-    assert altered(meant, kept) is None
+    assert find_alteration(meant, kept) is None
     kept[17_000] = [Payment(1)]
-    assert altered(meant, kept, "paid") == "paid[...][...].cents is 17000, but would be read back as 1"
+    assert find_alteration(meant, kept, "paid") == "paid[...][...].cents is 17000, but would be read back as 1"
 
 
 # ------------------------------------------------------------------------------------------------------- equal calls

@@ -39,16 +39,16 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import DeclarationError, IdempotencyKeyReused
-from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import EventCodec
-from actorkit.persistence.fingerprint import fingerprint
-from actorkit.persistence.forms import form_of, misfits, stored_form
 from actorkit.persistence.history import plain
-from actorkit.persistence.meaning import canonical
-from actorkit.persistence.signatures import Signature
 from actorkit.persistence.snapshots import encode_state, not_given_again
 from actorkit.projection import Table, key, on
 from actorkit.projection.columns import Columns
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.fingerprint import fingerprint
+from actorkit.serialization.schemas import encode_schema, incompatibilities, schema_of
+from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import canonical
 
 T = TypeVar("T")
 
@@ -486,10 +486,12 @@ class Seat:
 
 
 def test_a_pydantic_dataclass_with_fields_has_a_schema():
-    seat, form = Seat(), form_of(event_of(Seat))
+    seat, form = Seat(), schema_of(event_of(Seat))
     assert stored(Seat, seat) == seat
-    assert misfits(form, stored_form(form)) == []
-    assert [each.field for each in misfits(form, stored_form(form_of(event_of(model(row=int)))))] == ["value.id"]
+    assert incompatibilities(form, encode_schema(form)) == []
+    assert [each.field for each in incompatibilities(form, encode_schema(schema_of(event_of(model(row=int)))))] == [
+        "value.id"
+    ]
 
 
 def event_of(declared):
@@ -522,7 +524,7 @@ def model(name="Item", **fields):
     ],
 )
 def test_the_schema_check_looks_inside_models(before, after, fields):
-    found = misfits(form_of(event_of(after)), stored_form(form_of(event_of(before))))
+    found = incompatibilities(schema_of(event_of(after)), encode_schema(schema_of(event_of(before))))
     assert [each.field for each in found] == fields
 
 

@@ -18,8 +18,8 @@ from msgspec import UNSET, Meta, UnsetType
 
 from actorkit import Event, added
 from actorkit.errors import DeclarationError
-from actorkit.persistence.encoding import Encoding
-from actorkit.persistence.forms import Misfit, described, form_of, misfits, stored_form
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.schemas import Incompatibility, described, encode_schema, incompatibilities, schema_of
 
 
 class Colour(enum.Enum):
@@ -114,7 +114,7 @@ def make_event(fields: dict[str, Any], **defaults: Any) -> Any:
 
 
 def fits(own: Any, stored: Any) -> bool:
-    return not misfits(form_of(own), stored_form(form_of(stored)))
+    return not incompatibilities(schema_of(own), encode_schema(schema_of(stored)))
 
 
 def all_decode(own: Any, stored: Any, values: list[Any]) -> bool:
@@ -174,7 +174,7 @@ def test_the_same_holds_of_types_in_types(pair: tuple[Sample, Sample]) -> None:
 
 def missing(own: Any, stored: Any) -> list[str]:
     """The fields that only one of them has."""
-    found = misfits(form_of(own), stored_form(form_of(stored)))
+    found = incompatibilities(schema_of(own), encode_schema(schema_of(stored)))
     assert all(misfit.lacking or "removed" in misfit.why for misfit in found)
     return [misfit.field for misfit in found]
 
@@ -246,8 +246,8 @@ class OtherLeaf(msgspec.Struct):
 def test_a_type_that_has_itself_in_it_is_compared_once() -> None:
     stored = event_with(Leaf)
     assert fits(stored, stored)
-    (misfit,) = misfits(form_of(event_with(OtherLeaf)), stored_form(form_of(stored)))
-    assert misfit == Misfit("it.size", "int is stored, which cannot be read as str")
+    (misfit,) = incompatibilities(schema_of(event_with(OtherLeaf)), encode_schema(schema_of(stored)))
+    assert misfit == Incompatibility("it.size", "int is stored, which cannot be read as str")
 
 
 class Card(msgspec.Struct, tag=True):
@@ -262,7 +262,7 @@ def test_records_of_a_union_are_told_by_their_tags() -> None:
     both = event_with(Card | Cash)
     assert fits(both, event_with(Card))
     assert fits(both, both)
-    (misfit,) = misfits(form_of(event_with(Card)), stored_form(form_of(both)))
+    (misfit,) = incompatibilities(schema_of(event_with(Card)), encode_schema(schema_of(both)))
     assert misfit.why == "{coins} is stored, which cannot be read as {number}"
     assert not fits(both, event_with(Money))
 
@@ -302,7 +302,7 @@ class OtherSparse(msgspec.Struct, omit_defaults=True):
 
 def test_a_default_that_was_left_out_when_stored_stays_what_it_was() -> None:
     assert fits(event_with(Sparse), event_with(Sparse))
-    (misfit,) = misfits(form_of(event_with(OtherSparse)), stored_form(form_of(event_with(Sparse))))
+    (misfit,) = incompatibilities(schema_of(event_with(OtherSparse)), encode_schema(schema_of(event_with(Sparse))))
     assert misfit.field == "it.rate"
     assert fits(event_with(OtherSparse), event_with(Money)) is False
 
@@ -339,7 +339,7 @@ def test_an_enum_whose_members_have_other_numbers_does_not_fit() -> None:
     for place in (lambda it: it, lambda it: list[it], lambda it: it | None):
         stored = event_with(place(Status))
         for other, now in ((LaterStatus, "HELD"), (OtherStatus, "DONE")):
-            (misfit,) = misfits(form_of(event_with(place(other))), stored_form(form_of(stored)))
+            (misfit,) = incompatibilities(schema_of(event_with(place(other))), encode_schema(schema_of(stored)))
             assert misfit.why == f"2 is stored for CLOSED, and now means {now}"
             assert misfit.misread
         assert fits(event_with(place(RenamedStatus)), stored)
@@ -357,7 +357,7 @@ def enums() -> st.SearchStrategy[Any]:
 @given(enums(), enums())
 def test_no_member_of_an_enum_is_taken_for_another(stored: Any, own: Any) -> None:
     """It is not read at all, or the program does not start. Only a text may have another name since."""
-    found = misfits(form_of(event_with(own)), stored_form(form_of(event_with(stored))))
+    found = incompatibilities(schema_of(event_with(own)), encode_schema(schema_of(event_with(stored))))
     encode, decode = Encoding(stored, "").encode, Encoding(own, "").decode
     taken_for_another = False
     for name, member in stored.__members__.items():
@@ -396,10 +396,10 @@ def test_records_of_every_kind() -> None:
 def test_equal_forms_are_equal_text_whatever_the_order() -> None:
     one = make_event({"note": str | None, "colour": Colour, "cents": int}, cents=0)
     other = make_event({"colour": Colour, "note": None | str, "cents": int}, cents=1)
-    assert stored_form(form_of(one)) == stored_form(form_of(other))
+    assert encode_schema(schema_of(one)) == encode_schema(schema_of(other))
 
 
 def test_forms_are_described_as_people_write_them() -> None:
     event = make_event({"a": list[int] | None, "b": Colour, "c": Money, "d": dict[str, date]})
     told = "a: list[int] | None, b: 'blue' | 'red', c: {cents}, d: dict[str, date]"
-    assert described(stored_form(form_of(event))) == told
+    assert described(encode_schema(schema_of(event))) == told

@@ -35,7 +35,7 @@ from actorkit.errors import EventMismatch, HandlerFailed
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import EventForm
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.persistence.known_forms import MODULE
+from actorkit.persistence.known_schemas import MODULE
 from actorkit.testing.contract.kit import some_append, take_shards
 
 

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, HttpUrl
 
 from actorkit import Event, Run, step, upcasts, workflow
-from actorkit.persistence.encoding import Encoding
 from actorkit.persistence.events import EventCodec
-from actorkit.persistence.models import loaded_from_json, shown
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.models import loaded_from_json, shown
 
 
 class Item(BaseModel):

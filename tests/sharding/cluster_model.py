@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from actorkit.cluster.cluster import Look
+from actorkit.cluster.cluster import MembersChanged
 from actorkit.cluster.member import Status
 from actorkit.cluster.membership import Announcement, Membership
 from actorkit.cluster.settings import ClusterSettings
@@ -23,7 +23,7 @@ from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Acquired, Held, Presence
 from actorkit.sharding.handoff import Handoffs
-from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardReleased, ShardsOwned
+from actorkit.sharding.messages import RemoteReply, RemoteReturn, ShardGivenUp, ShardsOwned
 from actorkit.sharding.placement import place
 from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.settings import ShardingSettings
@@ -391,7 +391,7 @@ class Node:
         self.handoffs.released(self.model.now, shards)
         for shard in shards:
             if shard.belongs_to is not None:
-                self.model.send(self.name, shard.belongs_to, ShardReleased(shard.number))
+                self.model.send(self.name, shard.belongs_to, ShardGivenUp(shard.number))
 
     # ---------------------------------------------------------------------------------------------------------- calls
 
@@ -433,10 +433,10 @@ class Node:
             case RemoteReturn():
                 self.routing.returned(source, message.numbers, message.acted)
             case ShardsOwned():
-                self.routing.told(source, message.shards)
-            case ShardReleased():
+                self.routing.note_owner(source, message.shards)
+            case ShardGivenUp():
                 self._acquire_soon()
-            case Look():
+            case MembersChanged():
                 self.membership.look(now)
             case _:
                 raise AssertionError(message)
@@ -651,7 +651,7 @@ class Node:
             if entity.doubts:
                 entity.doubts = False
                 self._ask_store(self._opened, entity)
-        self.routing.go_on(shard)
+        self.routing.resume(shard)
         self._route()
 
     def doubt(self, number: int) -> None:
@@ -690,7 +690,7 @@ class Node:
         self._changed()
         if said.is_news:
             for peer in sorted(self._connected):
-                self.model.send(self.name, peer, Look())
+                self.model.send(self.name, peer, MembersChanged())
         for member in self.membership.members:
             if member.address != self.name:
                 self.model.connect(self.name, member.address)
@@ -712,7 +712,7 @@ class Node:
         self.routing.members({member.address for member in members}, has_owners=True)
         for address, shards in owned.items():
             if self._told.get(address) != shards:
-                self.routing.told(address, shards)
+                self.routing.note_owner(address, shards)
         self._told = owned
         up = {member.address for member in members if member.status is Status.UP} - self._resting
         for shard, owner in zip(self.shards, place(SHARDS, up) if up else (), strict=False):

@@ -18,7 +18,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, Fenced, NewEvent
 from actorkit.persistence.stamps import Stamps
 from actorkit.sharding.leases import Leases
-from actorkit.sharding.messages import ShardReleased, ShardsOwned
+from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from tests.persistence.actors import Account
@@ -110,7 +110,7 @@ class Process:
     def serves(self, tenures: dict[int, int]) -> None:
         self.served = tenures
 
-    def register(self, message_type: type[ShardReleased], receive: Callable[[Any, ShardReleased], None]) -> None:
+    def register(self, message_type: type[ShardGivenUp], receive: Callable[[Any, ShardGivenUp], None]) -> None:
         self.receive = receive
 
     def send(self, address: str, message: Any) -> None:
@@ -296,7 +296,7 @@ async def test_a_shard_that_was_given_up_for_this_node_is_asked_for_at_once(proc
     shard = process.want()
     await turns()
     await process.store.inner.release({1: 1}, owner="another one")
-    process.receive(None, ShardReleased(1))
+    process.receive(None, ShardGivenUp(1))
     await turns()
     assert shard.ready
 
@@ -419,7 +419,7 @@ async def test_the_others_hear_what_is_served_and_the_next_owner_that_a_shard_is
     assert await process.owners(1) == {process.owner}
     process.busy.clear()
     await asyncio.sleep(0.01)
-    assert (process.sent, process.lost) == ([("there", ShardReleased(1))], [1])
+    assert (process.sent, process.lost) == ([("there", ShardGivenUp(1))], [1])
     assert await process.owners(1) == {""}
 
 
@@ -427,7 +427,7 @@ async def test_a_shard_that_nobody_else_can_own_stays(process: Process) -> None:
     process.are_up("here")
     await process.leases.served()
     process.are_up()
-    await process.leases.handed_over()
+    await process.leases.wait_until_handed_off()
     assert (len(process.served), process.lost) == (SHARDS, [])
 
 
@@ -436,7 +436,7 @@ async def test_a_node_has_handed_over_only_when_the_store_knows_it(process: Proc
     await process.leases.served()
     process.store.delays.append((1.0, 0.0))
     process.are_up("there")
-    await process.leases.handed_over()
+    await process.leases.wait_until_handed_off()
     assert await process.owners() == {""}
 
 

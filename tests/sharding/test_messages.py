@@ -30,7 +30,7 @@ from actorkit.sharding.messages import (
     RemoteCall,
     RemoteReply,
     RemoteReturn,
-    ShardReleased,
+    ShardGivenUp,
     ShardsOwned,
     failure_of,
 )
@@ -79,14 +79,14 @@ OTHERS = st.one_of(
     st.builds(RemoteReply, COUNT, st.binary(max_size=50), st.none() | st.builds(failure_of, ERRORS, TEXT)),
     st.builds(RemoteReturn, st.lists(COUNT, max_size=5).map(tuple), st.lists(COUNT, max_size=5).map(tuple)),
     st.builds(ShardsOwned, st.dictionaries(COUNT, COUNT, max_size=5)),
-    st.builds(ShardReleased, COUNT),
+    st.builds(ShardGivenUp, COUNT),
 )
 
 
 @pytest.fixture(scope="module")
 def codec() -> Codec:
     codec = Codec()
-    for message_type in (RemoteCall, RemoteReply, RemoteReturn, ShardsOwned, ShardReleased):
+    for message_type in (RemoteCall, RemoteReply, RemoteReturn, ShardsOwned, ShardGivenUp):
         codec.declare(message_type)
     return codec
 

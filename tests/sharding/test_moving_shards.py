@@ -154,9 +154,9 @@ def test_the_store_is_asked_at_one_pace_while_a_shard_has_no_owner() -> None:
 class Unordered(Routing):
     """Calls go out as soon as the owner is known, whatever is still out elsewhere."""
 
-    def go_on(self, shard: Any) -> None:
+    def resume(self, shard: Any) -> None:
         out, shard.out = shard.out, 0
-        super().go_on(shard)
+        super().resume(shard)
         shard.out += out
 
 

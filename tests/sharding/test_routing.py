@@ -102,12 +102,12 @@ class Bench:
         return seen
 
     def owned(self, node: str, tenure: int) -> list[str]:
-        self.routing.told(node, {SHARD: tenure})
+        self.routing.note_owner(node, {SHARD: tenure})
         return self.seen()
 
     def acquired(self, epoch: int) -> list[str]:
         self.shard.acquired(epoch)
-        self.routing.go_on(self.shard)
+        self.routing.resume(self.shard)
         return self.seen()
 
     def answered(self, node: str, call: str) -> list[str]:
@@ -160,7 +160,7 @@ def test_a_call_that_comes_back_keeps_its_place() -> None:
     assert bench.returned("x", "b") == []
     assert bench.submit("d") == []
     assert bench.owned("y", 2) == [], "a and c are still out"
-    bench.routing.told("y", {bench.other.number: 2})
+    bench.routing.note_owner("y", {bench.other.number: 2})
     assert bench.submit("other", shard=bench.other) == ["other>y2"], "which is no matter to other shards"
     assert bench.answered("x", "a") == []
     assert bench.returned("x", "c") == ["b>y2", "c>y2", "d>y2"]

@@ -76,7 +76,7 @@ class Node:
                 fcntl.flock(lock, fcntl.LOCK_EX)
             os.kill(self._process.pid, signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         os.kill(self._process.pid, signal.SIGCONT)
 
     async def stop(self) -> None:
@@ -118,7 +118,7 @@ async def test_a_process_that_was_paused_for_longer_than_its_lease_is_fenced(clu
     first.pause(cluster.file)
     assert await second.call("note", "2") == ["1", "2"]
     notes, note, again = first.send("notes"), first.send("note", "3", key="k"), first.send("note", "3", key="k")
-    first.go_on()
+    first.resume()
     assert (await notes)["reply"] == ["1", "2"]
     assert (await note)["reply"] == ["1", "2", "3"]
     assert (await again)["reply"] == ["1", "2", "3"]

@@ -14,17 +14,17 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit.journal.memory import MemoryJournal
+from actorkit.persistence.deduplication import ResentCalls
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.gate import Answer
 from actorkit.persistence.keys import Keys
-from actorkit.persistence.repetitions import Repetitions
+from actorkit.persistence.output_gate import Answer
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.trial import Finding
-from actorkit.workflow.execution import Execution
+from actorkit.workflow.execution import FunctionExecution
 from tests.simulation.trials import CapacitySimulation, Load
 
 __all__ = ["SWITCHES", "Switch", "seeds_needed"]
@@ -113,10 +113,10 @@ def _messages_are_always_owed() -> list[Any]:
         settle(self, append, settles)
         return True
 
-    async def owed(self: Repetitions, waiting: Any) -> None:
+    async def owed(self: ResentCalls, waiting: Any) -> None:
         self._deliveries = {waiting[0]}
 
-    return [patch.object(MemoryJournal, "_settle", settled), patch.object(Repetitions, "_find_deliveries", owed)]
+    return [patch.object(MemoryJournal, "_settle", settled), patch.object(ResentCalls, "_find_deliveries", owed)]
 
 
 def _every_lease_is_valid() -> list[Any]:
@@ -145,24 +145,24 @@ def _shards_are_given_up_at_once() -> list[Any]:
 
 
 def _the_clock_may_be_read_at_any_time() -> list[Any]:
-    return [patch.object(Execution, "look_at_clock", lambda self: None)]
+    return [patch.object(FunctionExecution, "look_at_clock", lambda self: None)]
 
 
 def _outcomes_come_in_one_order() -> list[Any]:
-    return [patch.object(Execution, "_waits_for_more", lambda self: False)]
+    return [patch.object(FunctionExecution, "_waits_for_more", lambda self: False)]
 
 
 def _undos_are_noted_afterwards() -> list[Any]:
-    do = Execution.do
+    do = FunctionExecution.do
 
-    async def done(self: Execution, call: Any, undo: Any) -> Any:
+    async def done(self: FunctionExecution, call: Any, undo: Any) -> Any:
         try:
             return await do(self, call, undo)
         except BaseException:
             self.compensations.stack = [each for each in self.compensations.stack if each.by is not undo]
             raise
 
-    return [patch.object(Execution, "do", done)]
+    return [patch.object(FunctionExecution, "do", done)]
 
 
 def _every_step_is_believed() -> list[Any]:

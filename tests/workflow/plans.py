@@ -16,7 +16,7 @@ import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, Run, State, applies, command, step, workflow
 from actorkit.journal.protocols import Recorded
-from actorkit.workflow.history import Began, Ended, NotUndone, RunHeld
+from actorkit.workflow.entity import Began, Ended, NotUndone, RunHeld
 
 __all__ = ["Plan", "Purse", "check_purses", "drawn", "encoded", "play"]
 

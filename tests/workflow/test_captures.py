@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from actorkit import Run, publish, step, step_key, workflow
-from actorkit.workflow import history
+from actorkit.workflow import entity as history
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.requests import fingerprint

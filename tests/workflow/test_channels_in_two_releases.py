@@ -1,4 +1,4 @@
-"""7f5fd7a reads a run that has used channels, and sees its default channel."""
+"""0.1.1 reads a run that has used channels, and sees its default channel."""
 
 import os
 import subprocess
@@ -29,8 +29,8 @@ asyncio.run(main())
 """
 
 
-def test_7f5fd7a_skips_named_channels(tmp_path):
-    for release in (PROJECT, unpack_release("7f5fd7a", tmp_path / "7f5fd7a")):
+def test_0_1_1_skips_named_channels(tmp_path):
+    for release in (PROJECT, unpack_release("0.1.1", tmp_path / "0.1.1")):
         env = {**os.environ, "PYTHONPATH": str(release)}
         printed = subprocess.check_output(
             [sys.executable, "-c", PROGRAM], cwd=tmp_path, env=env, text=True, timeout=100

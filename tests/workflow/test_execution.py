@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from actorkit.errors import Rejected
 from actorkit.persistence.calls import Call
-from actorkit.workflow.execution import Execution, Returned
-from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, refusal_as_stored
-from actorkit.workflow.run import Run
+from actorkit.workflow.execution import FunctionExecution, Returned
+from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome, rejection_as_stored
+from actorkit.workflow.run_context import Run
 from tests.workflow.plans import Plan, drawn, encoded, play
 
 BEGAN_US = 1_700_000_000_000_000
@@ -33,7 +33,7 @@ class Told:
     """A body that is told one thing after the other."""
 
     def __init__(self, plan: Plan) -> None:
-        self.execution = Execution("play/r", BEGAN_US)
+        self.execution = FunctionExecution("play/r", BEGAN_US)
         arguments = play.beginning(encoded(plan)).arguments
         self.execution.run(play.body(Run(self.execution, "r", 1, 7), arguments))
         self.places = [self._place()]
@@ -69,7 +69,7 @@ def next_outcome(told: Told, random: Random, now_us: int) -> StepOutcome | None:
     if not isinstance(work, Call):
         return StepOutcome(step.name, step.number, step.digest, now_us, step.reply.encode(1))
     if work.handler.name == "refuse" or random.random() < 0.02:
-        return StepOutcome(step.name, step.number, step.digest, now_us, b"", refusal_as_stored(Rejected("no")))
+        return StepOutcome(step.name, step.number, step.digest, now_us, b"", rejection_as_stored(Rejected("no")))
     reply = work.args[0] if work.handler.name == "take" else None
     return StepOutcome(step.name, step.number, step.digest, now_us, step.reply.encode(reply))
 

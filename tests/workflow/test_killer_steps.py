@@ -11,7 +11,7 @@ from actorkit import Event, PersistentActor, Run, RunCancelled, State, SystemSet
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
-from actorkit.workflow.history import HANDLERS
+from actorkit.workflow.entity import HANDLERS
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.tiers import slow_after
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings

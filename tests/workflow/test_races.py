@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from actorkit import Run, step, workflow
-from actorkit.workflow.execution import Execution, Returned
+from actorkit.workflow.execution import FunctionExecution, Returned
 from actorkit.workflow.outcomes import TIME, StepOutcome
 
 PROJECT = Path(__file__).parent.parent.parent
@@ -42,7 +42,7 @@ async def race(run: Run) -> list[str]:
 
 def replayed() -> list[str]:
     """Runs the body, which is told that the runners come in by threes."""
-    execution = Execution("race-of-twelve/r", BEGAN_US)
+    execution = FunctionExecution("race-of-twelve/r", BEGAN_US)
     execution.run(race.body(Run(execution, "r", 1, 7), race.beginning().arguments))
     steps = {step.number: step for step in execution.open.values()}
     now_us = BEGAN_US

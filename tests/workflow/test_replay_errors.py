@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Run, workflow
-from actorkit.workflow.body_loop import BodyLoop
+from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.steps import StepFunction
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted  # noqa: F401
 
@@ -44,7 +44,7 @@ async def test_an_internal_error_is_named_and_the_run_goes_on_once_it_is_fixed(a
     run = system.get(function, "r")
     with pytest.MonkeyPatch.context() as patch:
         if place == "the loop":
-            patch.setattr(BodyLoop, "run_until_waiting", broken)
+            patch.setattr(DeterministicLoop, "run_until_waiting", broken)
         else:
             patch.setattr(StepFunction, "__call__", broken_call)
         await run.signal("b")

@@ -48,7 +48,7 @@ def test_a_stream_of_0_2_0_is_rewound(tmp_path):
         command = [sys.executable, "-c", PROGRAM, reply]
         return subprocess.check_output(command, cwd=tmp_path, env=env, text=True, timeout=100)
 
-    released = unpack_release("e6edec2", tmp_path / "e6edec2")
+    released = unpack_release("0.2.0", tmp_path / "0.2.0")
     run(released, "seven")
     assert run(PROJECT, "7") == "7 ['hello', 'thinking', '7', 'parsing 7']\n"
     # That release ignores the cut, and shows the dropped parts.

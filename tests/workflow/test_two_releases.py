@@ -27,24 +27,24 @@ def play(release, directory, part):
     return json.loads(done.stdout)
 
 
-def test_runs_of_7f5fd7a_continue_under_the_rules_that_they_began_with(tmp_path):
-    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+def test_runs_of_0_1_1_continue_under_the_rules_that_they_began_with(tmp_path):
+    released = unpack_release("0.1.1", tmp_path / "0.1.1")
     assert play(released, tmp_path, "start") == [["child compensated", "first", "nag", "refund"], []]
     assert play(PROJECT, tmp_path, "signal") == [[], ["refused", "done", "done"]]
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["last"], "last"]]
 
 
-def test_7f5fd7a_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_new_rules(tmp_path):
-    released = unpack_release("7f5fd7a", tmp_path / "7f5fd7a")
+def test_0_1_1_finishes_runs_of_the_working_tree_or_holds_those_that_need_the_new_rules(tmp_path):
+    released = unpack_release("0.1.1", tmp_path / "0.1.1")
     assert play(PROJECT, tmp_path, "start") == [["child compensated", "first", "nag"], []]
     assert play(released, tmp_path, "signal") == [[], ["held", "done", "done"]]
     assert play(PROJECT, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]
 
 
-@pytest.mark.parametrize("starts", ["e6edec2", "the working tree"])
-def test_e6edec2_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, starts):
-    released = unpack_release("e6edec2", tmp_path / "e6edec2")
-    first, second = (released, PROJECT) if starts == "e6edec2" else (PROJECT, released)
+@pytest.mark.parametrize("starts", ["0.2.0", "the working tree"])
+def test_0_2_0_and_the_working_tree_finish_the_runs_of_each_other(tmp_path, starts):
+    released = unpack_release("0.2.0", tmp_path / "0.2.0")
+    first, second = (released, PROJECT) if starts == "0.2.0" else (PROJECT, released)
     assert play(first, tmp_path, "start") == [["child compensated", "first", "nag"], []]
     assert play(second, tmp_path, "signal") == [[], ["refused", "done", "done"]]
     assert play(first, tmp_path, "finish") == [[], ["no", ["first", "last"], "last"]]

@@ -23,7 +23,7 @@ from actorkit import (
     step_key,
     workflow,
 )
-from actorkit.persistence.signatures import Signature
+from actorkit.serialization.signatures import Signature
 from tests.workflow.kit import Approval, effects, no_effects, reaches, restarted  # noqa: F401
 
 MONDAY, TUESDAY, WEDNESDAY = (date(2026, 1, 5) + timedelta(days) for days in range(3))
@@ -156,7 +156,7 @@ def test_datetimes_with_and_without_a_time_zone_can_be_mixed():
     assert signature.is_digest_of(stored, args)
 
 
-def test_new_digests_are_those_of_release_7f5fd7a():
+def test_new_digests_are_those_of_release_0_1_1():
     """A node of that release may have to compare them."""
     signature = signature_of(DatedOrder)
     assert signature.digest((DatedOrder("tea"),)).hex() == "bb4fd739af8ce6672d587af22a96f01a"

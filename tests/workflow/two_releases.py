@@ -46,7 +46,7 @@ async def compensates_a_child(run: Run) -> None:
 
 @workflow
 async def waits_again(run: Run) -> list[str]:
-    """7f5fd7a gives the first signal to the wait that has timed out."""
+    """0.1.1 gives the first signal to the wait that has timed out."""
     try:
         async with asyncio.timeout(0.01):
             await run.wait(Go)
@@ -89,7 +89,7 @@ async def main(journal, part):
             for run in (saga, nag, system.get(slow_child, "r")):
                 await run.signal(Go("last"))
             with suppress(Rejected):
-                # A node of 7f5fd7a needs it twice.
+                # A node of 0.1.1 needs it twice.
                 await nag.signal(Go("last"))
             runs = (saga, nag, system.get(parent, "r"))
             await asyncio.gather(*(waiting(run, ("done", "refused", "held")) for run in runs))

@@ -22,8 +22,8 @@ from actorkit.queries.entities import (
 )
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
-from actorkit.workflow.history import RunHistory
-from actorkit.workflow.stored import stored_state
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["ROUTES"]
 
@@ -47,7 +47,7 @@ async def entity(page: Page) -> web.Response:
     if version and (time_us := page.number("time_us")) is not None:
         await _check_cause(store, name, version, time_us)
     if pid.type in await workflow_names(store):
-        is_earlier = version and version < (await stored_state(store, RunHistory, name)).began_at
+        is_earlier = version and version < (await stored_state(store, RunEntity, name)).began_at
         return redirect(url("/run", id=name, until=version if is_earlier else None))
     if (time := page.time("at")) is not None:
         return redirect(url("/entity", id=name, version=await version_at(store, name, time)))

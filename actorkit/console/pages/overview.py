@@ -20,7 +20,7 @@ from actorkit.operations.activity import SAMPLE_S
 from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.schedules import ScheduleStatus
-from actorkit.workflow.records import Phase
+from actorkit.workflow.state import Phase
 
 __all__ = ["ROUTES"]
 

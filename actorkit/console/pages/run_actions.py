@@ -19,8 +19,8 @@ from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import newest_runs
-from actorkit.workflow.records import Phase
-from actorkit.workflow.runner import Runner
+from actorkit.workflow.host import RunHost
+from actorkit.workflow.state import Phase
 
 __all__ = ["ROUTES"]
 
@@ -138,7 +138,7 @@ def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run
             for type in {pid.type for pid in pids}
         }
 
-        def send(runner: Runner, pid: PersistenceId) -> Awaitable[Sequence[str]]:
+        def send(runner: RunHost, pid: PersistenceId) -> Awaitable[Sequence[str]]:
             return run_actions.signal(runner, pid, name=name, value=values[pid.type], about=digest)
 
         return send, {"signal": name}

@@ -117,7 +117,7 @@ async def archive_journal(
     """Move a journal's old records to its archive, and take the records that retention has removed out of it.
 
     Nodes may run meanwhile, and read archived records without a restart. It is safe to cancel or kill the call at any
-    point, and to repeat it. The first call that moves a record locks release 7f5fd7a out of the journal.
+    point, and to repeat it. The first call that moves a record locks release 0.1.1 out of the journal.
 
     Args:
         store: An open SQLite or PostgreSQL journal, such as ``system.store``.
@@ -138,7 +138,7 @@ async def archive_journal(
 
     Raises:
         ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
-            release 7f5fd7a is running, or the ``archive`` extra is not installed.
+            release 0.1.1 is running, or the ``archive`` extra is not installed.
         JournalUnavailable: The database or the archive cannot be reached. Nothing is lost; call it again.
         JournalCorrupt: Records are missing from the journal, or the archive returned other data than was written.
     """

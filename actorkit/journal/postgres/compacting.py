@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from actorkit._postgres.driver import Connection
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.driver import Connection
 from actorkit.journal.postgres.schema import TABLES
 
 __all__ = ["compact"]

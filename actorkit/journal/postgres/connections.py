@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from actorkit._postgres.driver import FAILURES, MISTAKES, Connection, asyncpg, described
+from actorkit._postgres.pool import Pool
+from actorkit._postgres.session import NOT_DURABLE, Session, failed_check
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
-from actorkit.journal.postgres.driver import FAILURES, MISTAKES, Connection, asyncpg, described
-from actorkit.journal.postgres.pool import Pool
-from actorkit.journal.postgres.session import NOT_DURABLE, Session, failed_check
 from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["Connection", "Connections", "Contradiction", "Unstorable"]

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit._postgres.driver import Connection, identifier
 from actorkit.ids import LINK_BYTES, LINK_MARK
-from actorkit.journal.postgres.driver import Connection, identifier
 
 __all__ = ["IS_INDEXED", "LINKS", "READ_LINKED", "build_index"]
 

@@ -117,7 +117,7 @@ END $$;
 CREATE TRIGGER old_member BEFORE INSERT OR UPDATE ON member FOR EACH ROW
     WHEN (substr(NEW.record, 1, 2) = decode('9298', 'hex')) EXECUTE FUNCTION reject_old_member();
 """
-"""Rejects heartbeats of release 7f5fd7a once the journal uses a feature. See ``actorkit.journal.features``."""
+"""Rejects heartbeats of release 0.1.1 once the journal uses a feature. See ``actorkit.journal.features``."""
 
 _REMOVAL: Final = """
 CREATE TABLE gap(last bigint PRIMARY KEY, first bigint NOT NULL, epoch bigint NOT NULL);

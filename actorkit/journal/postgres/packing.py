@@ -15,7 +15,7 @@ import struct
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from actorkit.journal.postgres.driver import Connection, asyncpg
+from actorkit._postgres.driver import Connection, asyncpg
 
 __all__ = ["DOMAINS", "pack_heads", "pack_records", "prepare"]
 

@@ -7,9 +7,9 @@ from typing import Final
 
 import structlog
 
+from actorkit._postgres.driver import Connection, asyncpg, identifier
 from actorkit.errors import ConfigurationError
 from actorkit.journal.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
-from actorkit.journal.postgres.driver import Connection, asyncpg, identifier
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.postgres.schema import FUNCTIONS, NAMES
 from actorkit.journal.protocols import Feature

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit._postgres.driver import Connection, identifier
+from actorkit._postgres.session import CONFIRM_SQLSTATE
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.driver import Connection, identifier
-from actorkit.journal.postgres.session import CONFIRM_SQLSTATE
 from actorkit.journal.standby import StandbyState
 
 __all__ = ["read_state", "set_requirement"]

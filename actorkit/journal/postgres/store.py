@@ -12,12 +12,16 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
+from actorkit._postgres.address import check_schema_name, parse_address
+from actorkit._postgres.advertising import LOOPBACK, local_host
+from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.pool import Pool
+from actorkit._postgres.servers import Servers
 from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.archive.index import without_mark
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import INT64_MAX, STARTS_MAX_BYTES, check_finished, runs_after, shards_of_new
-from actorkit.journal.dsn import PasswordSource
 from actorkit.journal.features import FeatureMarker, Heartbeats, features_in
 from actorkit.journal.listing import ScannedStream, live_streams
 from actorkit.journal.packed_gaps import all_rows, with_packed
@@ -36,15 +40,11 @@ from actorkit.journal.postgres import (
     standby,
 )
 from actorkit.journal.postgres import rows as postgres_rows
-from actorkit.journal.postgres.address import check_schema_name, parse_address
-from actorkit.journal.postgres.advertising import LOOPBACK, local_host
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.browsing import PostgresBrowser
 from actorkit.journal.postgres.connections import Connection, Connections, Contradiction
 from actorkit.journal.postgres.gap_pages import PostgresGapTables
 from actorkit.journal.postgres.links import build_index
-from actorkit.journal.postgres.pool import Pool
-from actorkit.journal.postgres.servers import Servers
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.protocols import (
     Acquired,
@@ -155,7 +155,7 @@ class PostgresJournal:
     @property
     def generation(self) -> int:
         """Increases with each promotion, restore or major upgrade, even while the journal is open."""
-        return self._pool.servers.lineage.generation
+        return self._pool.servers.succession.generation
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
         """Opens the store as `KeptStore.open` describes, with `shards` and `copy_of`.

@@ -15,7 +15,7 @@ import msgspec
 
 from actorkit.journal.protocols import Capabilities, Recorded, ShardStatus, Store, StoredSnapshot
 from actorkit.journal.removal import Gap, gaps_in
-from actorkit.persistence.untyped import restored
+from actorkit.serialization.untyped import restored
 
 __all__ = ["Contents", "StoredOutcome", "command_id_of", "outcome_of", "read_contents"]
 

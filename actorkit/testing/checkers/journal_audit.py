@@ -18,8 +18,8 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.origins import ORIGIN_NAMES
 from actorkit.persistence.snapshots import OTHER_HISTORY, UNFIT, restore_state
+from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.contents import Contents, StoredOutcome, command_id_of, outcome_of
 from actorkit.testing.checkers.history import History, Operation, Outcome, Violation, plain
@@ -89,7 +89,7 @@ def _check_stream(stream: str, records: Sequence[Recorded], contents: Contents) 
         if home is not None:
             yield Violation("F", stream, f"it has records in shard {shard}, and belongs to shard {home}")
     sequence, time_us = 0, 0
-    if contents.gaps and any(record.type in ORIGIN_NAMES for record in records):
+    if contents.gaps and any(record.type in STREAM_START_NAMES for record in records):
         sequence = next(record.sequence for record in records if record.sequence) - 1
     for record in records:
         where = f"event {record.sequence}" if record.sequence else f"the outcome at position {record.position}"
@@ -291,7 +291,7 @@ def check_snapshots(
                 continue
             state = entity_type.new_state()
             page = [(each.sequence, each.type, each.version, each.payload, each.time_us) for each in before]
-            page = page[max((n for n, each in enumerate(page) if each[1] in ORIGIN_NAMES), default=0) :]
+            page = page[max((n for n, each in enumerate(page) if each[1] in STREAM_START_NAMES), default=0) :]
             entity_type.fold(state, stream, page, page[0][0] - 1 if page and contents.gaps else 0)
             if restored != state:
                 what = f"the snapshot of event {snapshot.sequence} differs from the state that the events up to it give"

@@ -7,7 +7,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from actorkit._compat.settings import RetiredNodeSettings
+from actorkit._util.retired_settings import RetiredNodeSettings
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem

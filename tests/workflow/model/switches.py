@@ -15,16 +15,16 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from actorkit.persistence.entity import Entity
-from actorkit.workflow.body_loop import BodyLoop
 from actorkit.workflow.children import Child as ChildAwait
 from actorkit.workflow.compensations import Compensation, Compensations
-from actorkit.workflow.dispatching import Dispatcher
-from actorkit.workflow.drive import Drive
-from actorkit.workflow.execution import Execution
-from actorkit.workflow.history import RunHistory
+from actorkit.workflow.coordinator import RunCoordinator
+from actorkit.workflow.deterministic_loop import DeterministicLoop
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.execution import FunctionExecution
+from actorkit.workflow.host import RunHost
 from actorkit.workflow.rewound import AfterRewind
-from actorkit.workflow.runner import Runner
 from actorkit.workflow.signals import Signals
+from actorkit.workflow.step_dispatcher import StepDispatcher
 from tests.workflow.model.programs import (
     NEVER,
     Bug,
@@ -94,7 +94,7 @@ def _alternating_order(loop, given, first):
     return _make_in_order(loop, parts, first)
 
 
-_make_in_order = BodyLoop._make_in_order
+_make_in_order = DeterministicLoop._make_in_order
 _timed_out_step = Catch(Timeout(1, Step(3, undo="step")))
 
 SWITCHES = [
@@ -102,7 +102,7 @@ SWITCHES = [
         "a timed-out wait consumes a signal",
         Scenario(program(Catch(Timeout(1, Wait())), Wait()), (Signal(3),)),
         edited(
-            Execution._awaited,
+            FunctionExecution._awaited,
             "if isinstance(step.work, Wait):",
             "if isinstance(step.work, Wait):\n        pass\n    elif False:",
         ),
@@ -110,7 +110,7 @@ SWITCHES = [
     Switch(
         "a wait about one thing rejects the signal for another wait",
         Scenario(program(Parallel("gather", (Wait("x"), Wait("y")))), (Signal(1, "y"), Signal(3, "x"))),
-        edited(RunHistory._waits_about_others, 'not expected.isdisjoint((b"", about))', 'expected <= {b"", about}'),
+        edited(RunEntity._waits_about_others, 'not expected.isdisjoint((b"", about))', 'expected <= {b"", about}'),
     ),
     Switch(
         "a signal after its deadline wins",
@@ -125,32 +125,32 @@ SWITCHES = [
     Switch(
         "a signal after replace goes to the old run",
         Scenario(program(Step(undo="step"), Step(undo="step"), Wait()), (Replace(4, program(Wait())), Signal(5))),
-        edited(RunHistory.signal.function, "for_next = state.next is not None", "for_next = False"),
+        edited(RunEntity.signal.function, "for_next = state.next is not None", "for_next = False"),
     ),
     Switch(
         "again outlives replace",
         Scenario(Program(Call(), Sleep(3), again=1), (Replace(1, program(Step())),)),
-        edited(RunHistory.advance.function, "to.again is not None and state.next is None", "to.again is not None"),
+        edited(RunEntity.advance.function, "to.again is not None and state.next is None", "to.again is not None"),
     ),
     Switch(
         "result after replace is that of the old run",
         Scenario(program(Step(undo="step"), Wait()), (Replace(3, program(Step())),)),
-        edited(Runner.decided, "is_replaced=Began.event_name in events", "is_replaced=False"),
+        edited(RunHost.decided, "is_replaced=Began.event_name in events", "is_replaced=False"),
     ),
     Switch(
         "a CancelledError from a library leaves the step hanging",
         Scenario(program(Step(kind="meets cancellation"))),
-        edited(Dispatcher._attempted, "elif not self._is_halted and", "elif isinstance(reply, Exception) and"),
+        edited(StepDispatcher._attempted, "elif not self._is_halted and", "elif isinstance(reply, Exception) and"),
     ),
     Switch(
         "attempts start over after a crash",
         Scenario(program(Step(kind="kills"))),
-        edited(Dispatcher.resume, "attempts.get(job.step.key)", "None"),
+        edited(StepDispatcher.resume, "attempts.get(job.step.key)", "None"),
     ),
     Switch(
         "an abandoned step is retried",
         Scenario(program(Catch(Timeout(1, Step(5, "flaky"))), Wait())),
-        replaced(Dispatcher, "abandon", lambda self, step: None),
+        replaced(StepDispatcher, "abandon", lambda self, step: None),
     ),
     Switch(
         "an abandoned step is not compensated",
@@ -175,18 +175,18 @@ SWITCHES = [
     Switch(
         "a waiting parent takes the place of its child",
         Scenario(program(Child(program(Child(program(Step()))))), linger_s=250.0, runs_max=2),
-        replaced(Runner, "_is_full", property(lambda runner: len(runner._drives) >= runner.settings.runs_max)),
+        replaced(RunHost, "_is_full", property(lambda runner: len(runner._drives) >= runner.settings.runs_max)),
     ),
     Switch(
         "as_completed starts its coroutines in any order",
         Scenario(program(Parallel("as completed", (Step(1), Step(3))), Wait()), (Signal(6),)),
-        replaced(BodyLoop, "_make_in_order", _alternating_order),
+        replaced(DeterministicLoop, "_make_in_order", _alternating_order),
     ),
     Switch(
         "eviction runs the finally block of an async generator",
         Scenario(program(Pages(Wait(), Step())), (Signal(1), Signal(3))),
         edited(
-            BodyLoop.run_until_waiting,
+            DeterministicLoop.run_until_waiting,
             "sys.set_asyncgen_hooks(self.generators.started, self.generators.dropped)",
             "pass",
         ),
@@ -194,17 +194,17 @@ SWITCHES = [
     Switch(
         "a step in finally is recorded while a defect passes through",
         Scenario(program(Finally(Series((Bug(), Step())), Call()))),
-        replaced(Execution, "_asked_in_handler", lambda self, step, error: None),
+        replaced(FunctionExecution, "_asked_in_handler", lambda self, step, error: None),
     ),
     Switch(
         "a timer beyond any date holds the run",
         Scenario(Program(Series((Timeout(NEVER, Step()), Sleep(NEVER))))),
-        edited(BodyLoop.call_at, "min(max(when * 1e6, 0), NEVER_US)", "when * 1e6"),
+        edited(DeterministicLoop.call_at, "min(max(when * 1e6, 0), NEVER_US)", "when * 1e6"),
     ),
     Switch(
         "a cancellation after the function has returned is ignored",
         Scenario(program(Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))), (Cancel(4),)),
-        edited(Execution._unwound, "self._is_cancelled_late", "False"),
+        edited(FunctionExecution._unwound, "self._is_cancelled_late", "False"),
     ),
     Switch(
         "a step that is rewound runs without its permit",
@@ -217,6 +217,6 @@ RACE_SWITCHES = [
     Switch(
         "a signal reaches the function only when it is durable",
         Scenario(Program(Call(), finale=True), race=Race(Signal(0), -1)),
-        edited(Drive.hear, "    self._is_woken = True\n", "    if self.is_live:\n        return\n"),
+        edited(RunCoordinator.hear, "    self._is_woken = True\n", "    if self.is_live:\n        return\n"),
     ),
 ]

@@ -1,0 +1,57 @@
+"""Finds the address of this machine that other nodes can reach: the one by which it reaches the database."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from actorkit._postgres.address import Host
+
+__all__ = ["LOOPBACK", "local_host"]
+
+LOOPBACK: Final = "127.0.0.1"
+
+
+async def local_host(host: Host, server: str | None, *, timeout_s: float) -> str:
+    """The local end of a connection to ``host``.
+
+    If ``host`` is on this machine, it may be a pooler or a proxy for a remote server. Then the route to ``server``, the
+    address that the server reports for itself, decides.
+    """
+    own = await _local_end(host, timeout_s)
+    if (own is None or ip_address(own).is_loopback) and server is not None:
+        own = _route_to(server)
+    if own is None or ip_address(own).is_loopback:
+        return LOOPBACK
+    return f"[{own}]" if ":" in own else own
+
+
+async def _local_end(host: Host, timeout_s: float) -> str | None:
+    """asyncpg does not expose its socket, so this opens a connection that sends nothing."""
+    if host.name is not None and not host.name.startswith("/"):
+        with suppress(OSError):
+            async with asyncio.timeout(timeout_s):
+                transport, _ = await asyncio.get_running_loop().create_connection(
+                    asyncio.Protocol, host.name, host.port or 5432
+                )
+            own: str = transport.get_extra_info("sockname")[0]
+            transport.close()
+            return own
+    return None
+
+
+def _route_to(server: str) -> str | None:
+    if ip_address(server).is_loopback:
+        return None
+    with (
+        suppress(OSError),
+        socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, socket.SOCK_DGRAM) as probe,
+    ):
+        # Nothing is sent: the system only chooses the route.
+        probe.connect((server, 9))
+        own: str = probe.getsockname()[0]
+        return own
+    return None

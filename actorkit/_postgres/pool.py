@@ -1,0 +1,214 @@
+"""A small pool of sessions that opens them on demand and closes them when idle."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+import structlog
+
+from actorkit._postgres.driver import FAILURES
+from actorkit._postgres.servers import Servers
+from actorkit._postgres.session import Session
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.settings import PostgresSettings
+
+__all__ = ["Pool"]
+
+_log = structlog.get_logger("actorkit.journal")
+
+_TICK_S: Final = 0.5
+_RETRY_S: Final = 1.0
+"""The pause after the server has refused an additional connection."""
+_SURVEY_S: Final = 5.0
+_SUSPECT_S: Final = 1.0
+"""While a session has been in use for longer than this, the other hosts are surveyed at every tick."""
+
+
+class Pool:
+    """Opens up to ``size`` sessions on demand, and up to ``most`` for callers who have waited too long.
+
+    If the server refuses another connection, callers wait for the ones that are open. Callers bound their own number.
+    """
+
+    def __init__(self, servers: Servers, settings: PostgresSettings, *, size: int, most: int) -> None:
+        self.servers = servers
+        self.is_closed = False
+        self._settings = settings
+        self._size = size
+        self._most = most
+        self._since_s: dict[Session, float] = {}
+        """All sessions, oldest first, with the time at which each was last taken or given back."""
+        self._idle: set[Session] = set()
+        self._waiters: deque[asyncio.Future[Session]] = deque()
+        self._opening: set[asyncio.Task[None]] = set()
+        self._closing: set[asyncio.Task[None]] = set()
+        self._surveying: set[asyncio.Task[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._retry_s = 0.0
+        self._surveyed_s = 0.0
+        self._refusal = ""
+        servers.on_change = self._drop_replaced
+
+    async def take(self, *, urgent: bool = False, patience_s: float | None = None, limit_s: float = 0.0) -> Session:
+        """Returns a session for the caller alone. Raises what ``Servers.connect`` raises.
+
+        An urgent caller is served first. After ``patience_s`` the pool may grow beyond its size.
+        """
+        if self.is_closed:
+            raise JournalUnavailable(f"The journal at {self.servers.place} is not open.")
+        loop = asyncio.get_running_loop()
+        # The oldest first, so that the others become idle.
+        while self._idle:
+            session = next(each for each in self._since_s if each in self._idle)
+            if not session.raw.is_closed():
+                self._idle.remove(session)
+                self._since_s[session] = loop.time()
+                return session
+            self.drop(session)
+        waiter: asyncio.Future[Session] = loop.create_future()
+        (self._waiters.appendleft if urgent else self._waiters.append)(waiter)
+        self._grow(self._size)
+        impatience = None if patience_s is None else loop.call_later(patience_s, self._grow_beyond_size)
+        try:
+            async with asyncio.timeout(limit_s or self._settings.answer_timeout_s):
+                return await waiter
+        except BaseException as error:
+            if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
+                self.give_back(waiter.result())
+            if isinstance(error, TimeoutError):
+                raise JournalUnavailable(
+                    f"No connection to {self.servers.place} was free in time. Retry later, or raise "
+                    "PostgresSettings.connections_max."
+                ) from error
+            raise
+        finally:
+            with suppress(ValueError):
+                self._waiters.remove(waiter)
+            if impatience is not None:
+                impatience.cancel()
+
+    def give_back(self, session: Session) -> None:
+        """Makes a session available to the next caller."""
+        if session not in self._since_s or session.raw.is_closed() or not self.servers.is_current(session):
+            self.drop(session)
+            return
+        self._since_s[session] = asyncio.get_running_loop().time()
+        while self._waiters:
+            if not (waiter := self._waiters.popleft()).done():
+                waiter.set_result(session)
+                return
+        self._idle.add(session)
+
+    def drop(self, session: Session, *, gracefully: bool = False) -> None:
+        """Closes a session. A graceful close also cancels the statement that its caller has abandoned."""
+        if gracefully:
+            _spawn(self._closing, self._close_gracefully(session))
+        else:
+            session.raw.terminate()
+        self._idle.discard(session)
+        self._since_s.pop(session, None)
+        self._grow(self._size)
+
+    def drop_idle(self) -> None:
+        """Closes the idle sessions, because a fault of one session probably affects them too."""
+        for session in list(self._idle):
+            self.drop(session)
+
+    def stop(self) -> list[asyncio.Task[None]]:
+        """Closes the sessions that nobody uses, and stops background work. Returns the tasks that are still ending."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._fail_waiters(JournalUnavailable(f"The connections to {self.servers.place} were closed."))
+        self.drop_idle()
+        tasks = [*self._opening, *self._surveying, *self._closing]
+        for task in tasks:
+            task.cancel()
+        return tasks
+
+    async def close(self) -> None:
+        """Closes all sessions for good, also those in use."""
+        self.is_closed = True
+        await asyncio.gather(*map(self._close_gracefully, self._forget_idle()))
+        ending = self.stop()
+        for session in list(self._since_s):
+            self.drop(session)
+        await asyncio.gather(*ending, return_exceptions=True)
+
+    def _forget_idle(self) -> set[Session]:
+        idle, self._idle = self._idle, set()
+        for session in idle:
+            del self._since_s[session]
+        return idle
+
+    async def _close_gracefully(self, session: Session) -> None:
+        try:
+            with suppress(*FAILURES):
+                await session.raw.close(timeout=self._settings.connect_timeout_s)
+        finally:
+            session.raw.terminate()
+
+    def _drop_replaced(self) -> None:
+        for session in [each for each in self._since_s if not self.servers.is_current(each)]:
+            self.drop(session)
+
+    def _grow_beyond_size(self) -> None:
+        self._grow(self._most)
+
+    def _grow(self, limit: int) -> None:
+        if self.is_closed or len(self._waiters) <= len(self._opening):
+            return
+        if len(self._since_s) + len(self._opening) >= limit:
+            return
+        if not self._since_s or asyncio.get_running_loop().time() >= self._retry_s:
+            _spawn(self._opening, self._open())
+
+    async def _open(self) -> None:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        try:
+            session = await self.servers.connect()
+        except Exception as error:  # noqa: BLE001 - passed on to the callers who wait
+            self._retry_s = loop.time() + _RETRY_S
+            if self._since_s:
+                if str(error) != self._refusal:
+                    _log.warning("journal.connection_refused", why=str(error), hint="the open connections are shared")
+                self._refusal = str(error)
+            elif len(self._opening) == 1:
+                self._fail_waiters(error)
+            return
+        finally:
+            self._opening -= {task}
+        self._since_s[session] = loop.time()
+        if self._timer is None:
+            self._surveyed_s = loop.time()
+            self._timer = loop.call_later(_TICK_S, self._tick)
+        self.give_back(session)
+        self._grow(self._size)
+
+    def _fail_waiters(self, error: Exception) -> None:
+        while self._waiters:
+            if not (waiter := self._waiters.popleft()).done():
+                waiter.set_exception(error)
+
+    def _tick(self) -> None:
+        loop = asyncio.get_running_loop()
+        now_s = loop.time()
+        for session in [each for each in self._idle if now_s - self._since_s[each] > self._settings.idle_timeout_s]:
+            self.drop(session, gracefully=True)
+        self._grow(self._size)
+        is_slow = any(now_s - since_s > _SUSPECT_S for each, since_s in self._since_s.items() if each not in self._idle)
+        is_due = is_slow or now_s - self._surveyed_s > _SURVEY_S
+        if is_due and self._since_s and not self._surveying and len(self.servers.address.hosts) > 1:
+            self._surveyed_s = now_s
+            _spawn(self._surveying, self.servers.survey())
+        self._timer = loop.call_later(_TICK_S, self._tick) if self._since_s else None
+
+
+def _spawn(tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
+    task = asyncio.get_running_loop().create_task(work)
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)

@@ -1,0 +1,294 @@
+"""Finds the one server to use among the hosts of a URL.
+
+All hosts are asked at once: one may be gone without a word, and one may be a former primary that does not know that a
+standby has replaced it. The newest timeline wins. If two writable servers cannot be ordered, neither is used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import structlog
+
+from actorkit._postgres.address import Address, Host
+from actorkit._postgres.driver import FAILURES, MISTAKES, asyncpg, described, identifier
+from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.session import STARTED_US, Session, open_session
+from actorkit._postgres.succession import Sighting, Succession
+from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.settings import PostgresSettings
+
+__all__ = ["Servers"]
+
+_log = structlog.get_logger("actorkit.journal")
+
+_OTHERS_S: Final = 0.25
+"""The least time that the other hosts have to answer once one has."""
+_ASK_AGAIN_S: Final = 0.5
+"""A host that has refused is asked again while another one is silent: it may be promoted at any moment."""
+_SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
+_TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
+_RECORD: Final = """
+    INSERT INTO meta SELECT * FROM unnest($1::text[], $2::bigint[])
+    ON CONFLICT (name) DO UPDATE SET value = excluded.value"""
+_RAISE_EPOCHS: Final = "UPDATE shard SET epoch = $1 WHERE epoch < $1"
+_LOCK_SHARDS: Final = """
+    SELECT max(epoch), (extract(epoch FROM clock_timestamp()) * 1000000)::bigint
+    FROM (SELECT epoch FROM shard ORDER BY shard FOR NO KEY UPDATE) AS locked"""
+
+
+class Servers:
+    """Opens sessions on the current server. ``schema`` is the journal's, or ``None`` for the tables of projections."""
+
+    def __init__(
+        self, address: Address, schema: str | None, settings: PostgresSettings, password: PasswordSource | None = None
+    ) -> None:
+        self.address = address
+        self.place = address.place
+        self.succession = Succession()
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when open sessions may have stopped being current."""
+        self._schema = schema
+        self._settings = settings
+        self._password = password
+        self._timeout_s = address.connect_timeout_s or settings.connect_timeout_s
+        self._seen: weakref.WeakKeyDictionary[Session, Sighting] = weakref.WeakKeyDictionary()
+        self.host: Host | None = None
+        """The host of the current server."""
+        self._fsync = False
+        """True once a server has had ``fsync`` on. From then on, writes require it."""
+        self._contested = False
+        """True while two servers may be writable."""
+
+    def is_current(self, session: Session) -> bool:
+        """False if the session's server has been replaced or has a rival."""
+        current = self.succession.current
+        if self.address.read_only:
+            return True
+        return not self._contested and current is not None and session.started_us == current.started_us
+
+    async def connect(self) -> Session:
+        """Opens a session. Raises ``JournalUnavailable``; before the first success also ``ConfigurationError``."""
+        found: dict[Host, Session] = {}
+        chosen: Session | None = None
+        try:
+            await self._visit_all(found)
+            chosen = self._choose([found[host] for host in self.address.hosts if host in found])
+            return chosen
+        except ConfigurationError as error:
+            if self.succession.current is None:
+                raise
+            # It has worked before, so the cause (a password, a certificate, a privilege) may go away again.
+            raise JournalUnavailable(str(error)) from error
+        finally:
+            for session in found.values():
+                if session is not chosen:
+                    session.raw.terminate()
+
+    async def _visit_all(self, found: dict[Host, Session]) -> None:
+        """Fills ``found`` with at least one session, or raises."""
+        hosts, loop = self.address.hosts, asyncio.get_running_loop()
+        errors: dict[Host, Exception] = {}
+        progress = asyncio.Event()
+
+        async def keep_asking(host: Host) -> None:
+            while host not in found:
+                try:
+                    found[host] = await self._visit(host)
+                except Exception as error:  # noqa: BLE001 - raised below
+                    errors[host] = error
+                progress.set()
+                await asyncio.sleep(_ASK_AGAIN_S)
+
+        tasks = [asyncio.ensure_future(keep_asking(host)) for host in hosts]
+        begun_s = loop.time()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as limit:
+                    while len(found.keys() | errors.keys()) < len(hosts):
+                        await progress.wait()
+                        progress.clear()
+                        usable = any(not self.succession.is_replaced(self._seen[each]) for each in found.values())
+                        if usable and not self._contested and limit.when() is None:
+                            limit.reschedule(loop.time() + max(_OTHERS_S, loop.time() - begun_s))
+        finally:
+            for task in tasks:
+                task.cancel()
+        if not found:
+            if len(hosts) == 1:
+                raise errors[hosts[0]]
+            # Other hosts may yet come back where one is set up wrongly.
+            is_final = all(isinstance(error, ConfigurationError) for error in errors.values())
+            reasons = "; ".join(f"{host}{str(errors[host]).removeprefix(self.place)}" for host in hosts)
+            raise (ConfigurationError if is_final else JournalUnavailable)(
+                f"No host of {self.place} is usable: {reasons}"
+            )
+
+    def _choose(self, sessions: list[Session]) -> Session:
+        if not self.address.read_only:
+            seen = [self._seen[session] for session in sessions]
+            newest = [
+                session
+                for session, its in zip(sessions, seen, strict=True)
+                if not self.succession.is_replaced(its) and not any(other.outranks(its) for other in seen)
+            ]
+            self._contested = len({session.started_us for session in newest}) > 1
+            if self._contested:
+                self.on_change()
+                raise JournalUnavailable(
+                    f"{self.place} has two writable servers, {' and '.join(str(session.host) for session in newest)}, "
+                    "and neither is the successor of the other. Shut one down, or make it a standby."
+                )
+            sessions = newest or sessions
+            if objection := self.succession.objection(self._seen[sessions[0]]):
+                raise JournalUnavailable(f"{self.place}: {objection}")
+        self._adopt(sessions[0])
+        return sessions[0]
+
+    def _adopt(self, session: Session) -> None:
+        before, seen = self.succession.current, self._seen[session]
+        if before is not None and seen.outranks(before):
+            _log.warning("journal.promoted", timeline=seen.timeline, hint="a standby has taken over")
+        self.succession.adopt(seen)
+        self.host = session.host
+        self._fsync = self._fsync or session.fsync
+        session.expect(table=seen.table, fsync=self._fsync)
+        self.on_change()
+
+    async def survey(self) -> None:
+        """Looks for a successor or a rival of the current server. Open connections would never notice one."""
+
+        async def look_at(host: Host) -> None:
+            try:
+                session = await self._visit(host)
+            except (JournalUnavailable, ConfigurationError):
+                return
+            session.raw.terminate()
+            seen, current = self._seen[session], self.succession.current
+            if current is None or seen.started_us == current.started_us or self.succession.is_replaced(seen):
+                return
+            if seen.outranks(current) and not self.succession.objection(seen):
+                self._adopt(session)
+            else:
+                # The next connection asks all hosts, and waits for each.
+                self._contested = True
+                self.on_change()
+
+        if not self.address.read_only:
+            await asyncio.gather(*(look_at(host) for host in self.address.hosts if host != self.host))
+
+    async def _visit(self, host: Host) -> Session:
+        """Connects to one host and identifies its server."""
+        session: Session | None = None
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                session = await open_session(self.address, host, self._password)
+                if not session.writable and not self.address.read_only:
+                    raise JournalUnavailable(
+                        f"{self.place} is a standby or read-only, so it accepts no writes. Use the primary's URL."
+                    )
+                if self._schema is None:
+                    await session.configure_for_tables(self.address)
+                else:
+                    await session.configure_for_journal(self.address, self._schema, self._settings)
+                self._seen[session] = await self._with_journal(session, await self._identify(session))
+            return session
+        except BaseException as error:
+            if session is not None:
+                session.raw.terminate()
+            if isinstance(error, ConfigurationError):
+                raise
+            if "not allowed in statement pooling mode" in str(error):
+                raise ConfigurationError(
+                    f"{self.place} is a pooler that allows no transactions. Set its pool_mode to transaction or "
+                    "session."
+                ) from error
+            if isinstance(error, MISTAKES):
+                raise ConfigurationError(
+                    f"{self.place} refuses the connection: {error}. Check the database, the role and the password in "
+                    "the URL."
+                ) from error
+            if isinstance(error, ValueError | OverflowError):
+                raise ConfigurationError(
+                    f"{self.place} cannot be used with the parameters in the URL: {error}"
+                ) from error
+            if isinstance(error, FAILURES):
+                raise JournalUnavailable(f"{self.place} cannot be reached: {described(error)}") from error
+            raise
+
+    async def _identify(self, session: Session) -> Sighting:
+        current = self.succession.current
+        if current is not None and current.started_us == session.started_us:
+            return Sighting(started_us=current.started_us, system=current.system, timeline=current.timeline)
+        system = await _if_revealed(session, _SYSTEM)
+        timeline = await _if_revealed(session, _TIMELINE) if session.writable else 0
+        return Sighting(started_us=session.started_us, system=system, timeline=timeline)
+
+    async def _with_journal(self, session: Session, seen: Sighting) -> Sighting:
+        if self._schema is None:
+            return seen
+        try:
+            (exists,) = await session.run("SELECT to_regclass($1)::oid", [f"{identifier(self._schema)}.meta"])
+            if not exists[0]:
+                return seen
+            rows = await session.run("SELECT name, value, (SELECT secret FROM secret) FROM meta", ())
+        except asyncpg.SyntaxOrAccessError:
+            # Opening the journal says what exactly is missing.
+            return seen
+        if not rows or rows[0][2] is None:
+            return seen
+        return replace(seen, table=exists[0], secret=rows[0][2], meta={row[0]: row[1] for row in rows})
+
+    async def refresh(self, session: Session) -> Sighting:
+        """Reads the journal's identity again, after it may have been created."""
+        seen = self._seen[session] = await self._with_journal(session, self._seen[session])
+        self._adopt(session)
+        return seen
+
+    def must_arrive(self, session: Session) -> bool:
+        """True if ``arrive`` has to come before the session's next write."""
+        return not self._seen[session].is_recorded
+
+    async def arrive(self, session: Session) -> None:
+        """Records that the journal lives on this server, and raises its epochs if it has moved. See ``succession``."""
+        raw, transaction = session.raw, await session.begin()
+        await raw.execute("SELECT FROM meta WHERE name = 'generation' FOR UPDATE")
+        seen = replace(self._seen[session], meta=dict(await raw.fetch("SELECT name, value FROM meta")))
+        rows: dict[str, int] = {}
+        floor = 0
+        if not seen.is_recorded:
+            epoch_max, now_us = await raw.fetchrow(_LOCK_SHARDS)
+            rows, floor = self.succession.arrival(seen, now_us=now_us, epoch_max=epoch_max or 0)
+            await raw.execute(_RECORD, list(rows), list(rows.values()))
+            if floor:
+                await raw.execute(_RAISE_EPOCHS, floor)
+        await transaction.commit()
+        if floor:
+            _log.warning("journal.moved", place=self.place, epoch=floor, hint="it was promoted, restored or upgraded")
+        self._seen[session] = replace(seen, meta={**seen.meta, **rows})
+        if self.is_current(session):
+            self.succession.adopt(self._seen[session])
+
+
+async def _if_revealed(session: Session, query: str) -> int:
+    """The result of a query that some services forbid or do not implement; 0 on those."""
+    try:
+        # Behind a pooler, the answer may come from another server.
+        started_us, value = await session.raw.fetchrow(f"SELECT {STARTED_US}, ({query})")
+    except (
+        asyncpg.SyntaxOrAccessError,
+        asyncpg.FeatureNotSupportedError,
+        asyncpg.ObjectNotInPrerequisiteStateError,
+        asyncpg.RaiseError,
+    ) as error:
+        if isinstance(error, asyncpg.LockNotAvailableError):
+            raise
+        return 0
+    if started_us != session.started_us:
+        raise ConnectionError("the pooler has switched to another server")
+    return int(value or 0)

@@ -1,0 +1,264 @@
+"""One connection to PostgreSQL, direct or through a pooler, with the settings that the journal relies on.
+
+A direct connection sets them once; a session's value outranks the role, the database and any reload. Behind a pooler
+each transaction may reach another server process, even another server. There every transaction sets them locally and
+checks that the server is still the one that was identified, and no statement has a name.
+
+A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies
+the settings and makes the checks before anything else runs, so that the statement takes one round trip behind a pooler
+too; such a statement must qualify its own names. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
+A parameter written as ``$4{packed_records}`` is sent in binary form; see the module ``packing``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import structlog
+
+from actorkit._postgres.address import Address, Host
+from actorkit._postgres.driver import FAILURES, Connection, asyncpg, identifier, literal
+from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.tls import context_of
+from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.postgres import packing
+from actorkit.journal.settings import PostgresSettings
+
+__all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_check", "open_session"]
+
+_log = structlog.get_logger("actorkit.journal")
+
+STARTED_US: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
+"""Identifies a running server. A primary keeps its timeline until it is started again."""
+_PROBE: Final = f"""
+    SELECT pg_backend_pid() AS pid, {STARTED_US} AS started_us, statement_timestamp() AS now,
+        NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable,
+        current_setting('transaction_isolation') AS isolation, current_setting('fsync') = 'on' AS fsync"""
+
+CONFIRM_SQLSTATE: Final = "AK001"
+"""The code of the notice by which a journal asks for a standby's confirmation. See ``standby``."""
+_CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
+
+_CHANGED: Final = "actorkit.server_changed"
+NOT_DURABLE: Final = {
+    "actorkit.fsync_off": "fsync was turned off on the server, and commits would not be durable. Turn it on",
+    "actorkit.no_wal_senders": "synchronous_standby_names is set, but with max_wal_senders = 0 the server "
+    "does not wait for a standby. Correct one of the two settings",
+}
+"""The checks of server-wide settings, which a session cannot override."""
+
+_JOURNAL_SETTINGS: Final = {
+    # The only sign that a commit has stopped waiting for the standby is a warning.
+    "client_min_messages": "warning",
+    # Every statement finds its rows by an index, whatever its arguments and however few rows there were when it was
+    # planned.
+    "plan_cache_mode": "force_generic_plan",
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",
+    "enable_indexscan": "on",
+    "enable_nestloop": "on",
+    "jit": "off",
+    # The client has the time limit.
+    "statement_timeout": "0",
+}
+_SYNCHRONOUS: Final = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
+_KEEPALIVES: Final = {"tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
+"""The server releases the locks of a vanished client after 25 s, not after the system's two hours."""
+
+
+def failed_check(error: Exception) -> str | None:
+    """The name of the check that a statement has failed, if that is what the error means. Nothing was changed."""
+    if isinstance(error, asyncpg.UndefinedObjectError):
+        return next((name for name in (_CHANGED, *NOT_DURABLE) if name in str(error)), None)
+    return None
+
+
+class Session:
+    """A connection and what is known about its server. It runs one statement at a time."""
+
+    def __init__(self, raw: Connection, host: Host, probe: Mapping[str, Any], *, pooled: bool) -> None:
+        self.raw = raw
+        self.host = host
+        self.pooled: bool = pooled or probe["pid"] != raw.get_server_pid()
+        """A pooler hands out a process id of its own. Its mode cannot be seen, so transaction mode is assumed."""
+        self.started_us: int = probe["started_us"]
+        self.writable: bool = probe["writable"]
+        self.fsync: bool = probe["fsync"]
+        self.backend: tuple[int, Any] = probe["pid"], probe["now"]
+        """The server process of a direct connection, and a time at which it was already running."""
+        self.standby_skipped = False
+        """True once a commit has stopped waiting for the synchronous standby."""
+        self.must_confirm = False
+        """True after a write to a journal that requires a standby, until ``confirm``."""
+        self.local_settings = ""
+        """SQL expressions that prepare a transaction behind a pooler."""
+        self._read_committed: bool = probe["isolation"] == "read committed"
+        self._schema = ""
+        self._guard = ""
+        self._statements: dict[str, Any] = {}
+        raw.add_log_listener(self._on_notice)
+
+    async def configure_for_journal(self, address: Address, schema: str, settings: PostgresSettings) -> None:
+        """Applies the settings that the journal relies on."""
+        values = _JOURNAL_SETTINGS | {
+            # Temporary tables come last: behind a pooler, other programs may have left some.
+            "search_path": f"{identifier(schema)}, pg_temp",
+            "lock_timeout": str(int(settings.lock_timeout_s * 1000)),
+            # A stalled client must not keep its locks.
+            "idle_in_transaction_session_timeout": str(int(settings.answer_timeout_s * 1000)),
+        }
+        if self.raw.get_server_version().major >= 17:
+            values["transaction_timeout"] = "0"
+        if not self.pooled:
+            values |= {"default_transaction_isolation": "read committed", "idle_session_timeout": "0"}
+        self._schema = identifier(schema)
+        await self._configure(address, {name: literal(value) for name, value in values.items()}, _SYNCHRONOUS)
+
+    async def configure_for_tables(self, address: Address) -> None:
+        """Leaves the role's settings as they are, since users run their own queries on such connections."""
+        await self._configure(address, {"search_path": literal(identifier(address.schema))} if address.schema else {})
+
+    async def _configure(self, address: Address, values: dict[str, str], synchronous: str = "") -> None:
+        if synchronous:
+            values["synchronous_commit"] = synchronous
+        if not self.pooled:
+            values |= {name: literal(value) for name, value in (_KEEPALIVES | dict(address.keepalives)).items()}
+        calls = [f"set_config('{name}', {value}, {self.pooled})" for name, value in values.items()]
+        if self.pooled:
+            self.local_settings = " || ".join([_check({_CHANGED: f"{STARTED_US} = {self.started_us}"}), *calls])
+        else:
+            await self.raw.execute(f"SELECT {', '.join(calls)}")
+
+    def expect(self, *, table: int, fsync: bool) -> None:
+        """Makes guarded statements check that the table ``meta`` has this OID and that commits are durable."""
+        same = f"to_regclass({literal(f'{self._schema}.meta')})::oid = {table}"
+        if self.pooled:
+            same += " AND current_setting('transaction_isolation') = 'read committed'"
+        checks = {
+            _CHANGED: same,
+            "actorkit.no_wal_senders": "current_setting('max_wal_senders') <> '0'"
+            " OR current_setting('synchronous_standby_names') = ''",
+        }
+        if fsync:
+            checks["actorkit.fsync_off"] = "current_setting('fsync') = 'on'"
+        # An uncorrelated subquery becomes a one-time filter, which runs before the rest of the plan.
+        self._guard = f"(SELECT {' || '.join(filter(None, [self.local_settings, _check(checks)]))}) IS NOT NULL"
+
+    async def run(self, statement: str, arguments: Sequence[object]) -> list[Any]:
+        """Runs a statement as a transaction of its own, and returns its rows. Raises asyncpg's errors."""
+        prepared = self._statements.get(statement)
+        rows: list[Any]
+        if prepared is not None and (not self.pooled or (self._read_committed and "{guard}" in statement)):
+            rows = await prepared.fetch(*arguments)
+        elif not self.pooled:
+            rows = await (await self.prepared(statement)).fetch(*arguments)
+        else:
+            # Preparing takes several round trips, which must all reach one server process.
+            try:
+                await self.raw.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {self.local_settings}")
+                rows = await (await self.prepared(statement)).fetch(*arguments)
+            except asyncpg.PostgresError:
+                if not self.raw.is_closed():
+                    await self.raw.execute("ROLLBACK")
+                raise
+            await self.raw.execute("COMMIT")
+        return rows
+
+    async def prepared(self, statement: str) -> Any:
+        """Prepares one of the library's own statements, once. An unnamed one is sent again with each execution."""
+        if statement not in self._statements:
+            self._statements[statement] = await packing.prepare(self.raw, statement, self._schema, self._prepare)
+        return self._statements[statement]
+
+    async def _prepare(self, text: str) -> Any:
+        if self._schema:
+            text = self._guard.join(part.replace("{schema}", self._schema) for part in text.split("{guard}"))
+        return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{len(self._statements)}")
+
+    async def begin(self) -> Any:
+        """Starts a transaction with the session's settings, and returns it for ``commit``."""
+        transaction = self.raw.transaction(isolation="read_committed")
+        await transaction.start()
+        if self.pooled:
+            await self.raw.execute(f"SELECT {self.local_settings}")
+        return transaction
+
+    async def confirm(self) -> None:
+        """Sets ``standby_skipped`` unless a synchronous standby is known to have the last commit."""
+        self.must_confirm = False
+        try:
+            ((confirmed,),) = await self.run(_CONFIRM, ())
+        except FAILURES:
+            confirmed = False
+        self.standby_skipped |= not confirmed
+
+    def _on_notice(self, connection: Connection, notice: Any) -> None:
+        self.must_confirm |= notice.sqlstate == CONFIRM_SQLSTATE
+        # The text may be in any language, and the code is that of all warnings.
+        if notice.server_source_function == "SyncRepWaitForLSN":
+            self.standby_skipped = True
+            _log.warning("journal.standby_not_waited_for", notice=str(notice))
+
+
+def _check(conditions: Mapping[str, str]) -> str:
+    """An SQL expression that raises an error with the name of the first condition that does not hold.
+
+    Plain SQL has no ``RAISE``, and the role may be unable to create a function. Reading an unknown setting does it.
+    """
+    cases = " ".join(f"WHEN ({condition}) IS NOT TRUE THEN '{name}'" for name, condition in conditions.items())
+    return f"current_setting(CASE {cases} ELSE 'port' END)"
+
+
+async def open_session(address: Address, host: Host, source: PasswordSource | None) -> Session:
+    """Connects to one host. The caller sets the time limit and translates asyncpg's errors."""
+    password = address.password if source is None else await _password_from(source, address)
+    try:
+        context = await context_of(address, host, password)
+        raw = await asyncpg.connect(
+            f"postgresql://?{urlencode(address.driver)}",
+            host=host.name,
+            port=host.port,
+            user=address.user,
+            password=password,
+            database=address.database,
+            ssl=context,
+            server_settings=dict(address.startup),
+            target_session_attrs="any",
+            statement_cache_size=0,
+            timeout=None,
+        )
+    except (asyncpg.PostgresError, FileNotFoundError) as error:
+        rejected = asyncpg.UndefinedObjectError | asyncpg.DataError | asyncpg.CantChangeRuntimeParamError
+        if isinstance(error, rejected) or "unsupported startup parameter" in str(error):
+            raise ConfigurationError(
+                f"{address.place} rejects a parameter of the URL: {error}. Correct or remove it. Use ?schema=name for "
+                "a schema, and ALTER ROLE for a setting that a pooler does not pass on."
+            ) from error
+        if isinstance(error, FileNotFoundError) and host.name and not host.name.startswith("/"):
+            raise ConfigurationError(
+                f"A file named by sslrootcert, sslcert, sslkey or sslcrl in the URL of {address.place} does not exist. "
+                "Correct the path."
+            ) from error
+        raise
+    try:
+        return Session(raw, host, await raw.fetchrow(_PROBE), pooled=address.pooled)
+    except BaseException:
+        raw.terminate()
+        raise
+
+
+async def _password_from(source: PasswordSource, address: Address) -> str:
+    try:
+        result = source() if inspect.iscoroutinefunction(source) else await asyncio.to_thread(source)
+        password: object = await result if inspect.isawaitable(result) else result
+    except Exception as error:  # noqa: BLE001 - the user's function; its message may contain a secret
+        raise JournalUnavailable(f"The password function for {address.place} raised {type(error).__name__}.") from None
+    if not isinstance(password, str):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise ConfigurationError(
+            f"The password function for {address.place} returned {type(password).__name__}, not str."
+        )
+    return password

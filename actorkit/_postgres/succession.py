@@ -1,0 +1,151 @@
+"""Decides whether a journal has moved to another server, and which of two servers is the successor. Does no I/O.
+
+A promoted standby or a restored dump may lack the last writes, including the last epochs that were handed out. So the
+journal records in ``meta`` where it lives. The first node that writes to it elsewhere raises all epochs to the server's
+clock in microseconds, which is above any epoch that a lost write can have had, and raises the generation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+__all__ = ["EPOCH_STEP", "Sighting", "Succession"]
+
+EPOCH_STEP: Final = 1 << 16
+"""The least amount by which a move raises the epochs, in case the new server's clock is behind."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Sighting:
+    """What a new connection has found. 0 stands for a number that the server does not reveal."""
+
+    started_us: int
+    system: int = 0
+    """The cluster's identifier. Standbys share it; ``pg_upgrade`` and ``initdb`` make a new one."""
+    timeline: int = 0
+    table: int = 0
+    """The OID of ``meta``, which changes when a dump is restored. 0: no journal can be read."""
+    secret: bytes = field(default=b"", repr=False)
+    meta: Mapping[str, int] = field(default_factory=dict[str, int])
+
+    @property
+    def home(self) -> dict[str, int]:
+        """The rows of ``meta`` that say that the journal lives here."""
+        rows = {
+            "home_started_us": self.started_us,
+            "home_system": self.system,
+            "home_timeline": self.timeline,
+            "home_table": self.table,
+        }
+        return {name: value for name, value in rows.items() if value}
+
+    @property
+    def is_recorded(self) -> bool:
+        """True if the journal needs no update before the first write."""
+        return self.home.items() <= self.meta.items()
+
+    @property
+    def is_restored(self) -> bool:
+        """True if the journal has come here by something other than a promotion that the timeline shows."""
+        meta = self.meta
+        if "home_table" not in meta:
+            return False
+        if meta["home_table"] != self.table or (self.system and meta.get("home_system", self.system) != self.system):
+            return True
+        if self.timeline and "home_timeline" in meta:
+            return self.timeline < meta["home_timeline"]
+        # Without timelines, a restart cannot be told from a promotion.
+        return meta.get("home_started_us") != self.started_us
+
+    @property
+    def has_moved(self) -> bool:
+        """True if the journal may have lost writes on its way here."""
+        return self.is_restored or self.timeline > self.meta.get("home_timeline", self.timeline)
+
+    @property
+    def generation(self) -> int:
+        """The stored generation plus the number of promotions. The negative mark of an unfinished copy stays."""
+        stored = self.meta.get("generation", 0)
+        return stored if stored <= 0 else stored + (self.timeline or self.meta.get("home_timeline", 1)) - 1
+
+    def outranks(self, other: Sighting) -> bool:
+        """True if this server is a standby that was promoted after the other one became a primary."""
+        return self.system == other.system and self.timeline > other.timeline > 0
+
+
+class Succession:
+    """What one process knows about the history of its database."""
+
+    def __init__(self) -> None:
+        self.current: Sighting | None = None
+        """The server in use."""
+        self.generation = 0
+        self._recorded: Sighting | None = None
+        """The last server on which the journal was seen at home."""
+
+    def is_replaced(self, seen: Sighting) -> bool:
+        """True for a server that has a known successor."""
+        current = self.current
+        if current is None or current.started_us == seen.started_us:
+            return False
+        is_at_home = "home_table" in seen.meta and not seen.has_moved
+        return current.outranks(seen) or (is_at_home and 0 < seen.generation < self.generation)
+
+    def objection(self, seen: Sighting) -> str | None:
+        """The reason why this process must not use the server, if there is one."""
+        current, recorded = self.current, self._recorded
+        if self.is_replaced(seen):
+            return "the only server that answers has been replaced by a standby, or the journal has moved away from it"
+        if current is not None and current.table and seen.secret != current.secret:
+            if not seen.table:
+                return "the journal's tables are gone, or the role may no longer read them"
+            return "the database now holds another journal. Restart the node to use it"
+        if (
+            recorded is not None
+            and seen.timeline
+            and seen.started_us != recorded.started_us
+            and (seen.system, seen.timeline, seen.table, seen.generation)
+            == (recorded.system, recorded.timeline, recorded.table, recorded.generation)
+            and seen.meta.get("epoch_floor") != recorded.meta.get("epoch_floor")
+        ):
+            return (
+                f"two servers were promoted to timeline {seen.timeline}, and this node has used the other one. Choose "
+                "one, shut the other down, and restart the nodes"
+            )
+        return None
+
+    def adopt(self, seen: Sighting) -> None:
+        """Makes the server the current one."""
+        current, self.current = self.current, seen
+        is_same = current is not None and (current.started_us, current.table) == (seen.started_us, seen.table)
+        if seen.table and seen.is_recorded:
+            self._recorded = seen
+        # A restored journal shows an old generation until its first write.
+        keeps = self.generation > 0 and (is_same or not seen.is_recorded)
+        self.generation = max(self.generation, seen.generation) if keeps else seen.generation
+
+    def arrival(self, seen: Sighting, *, now_us: int, epoch_max: int) -> tuple[dict[str, int], int]:
+        """The rows to store in ``meta`` before the first write, and the epoch to raise all shards to (0: none)."""
+        if seen.is_recorded:
+            return {}, 0
+        known = self._recorded
+        if known is not None and "home_table" not in seen.meta:
+            # This copy is older than the first record of a home.
+            seen = replace(seen, meta={**seen.meta, **known.home})
+        rows = seen.home
+        if not seen.has_moved:
+            return rows, 0
+        known_floor = 0 if known is None else known.meta.get("epoch_floor", 0)
+        floor = rows["epoch_floor"] = max(now_us, max(epoch_max, known_floor) + EPOCH_STEP)
+        if seen.is_restored:
+            if seen.generation > 0:
+                # By the clock, so that a dump that is restored twice gets two generations.
+                before = seen.meta["generation"] + seen.meta.get("home_timeline", 1)
+                rows["generation"] = max(before, self.generation + 1, now_us // 1_000_000)
+        elif not seen.meta.get("revision") and epoch_max < (seen.timeline - 1) << 32:
+            # Before revision 1, `acquire` raises epochs by the timeline alone. Nodes of earlier releases depend on
+            # that, and it stops working once the epochs are higher.
+            return rows, 0
+        return rows, floor

@@ -1,0 +1,300 @@
+"""The entity that grants the permits of one limit.
+
+One entity sees all keys. So a permit is granted under the total rule and the key's rule in one decision, and a change
+of rules does not change the steps of any run.
+
+``enter`` and ``leave`` are idempotent by the ticket's id. A run that ends without ``leave``, for example by
+``terminate``, sends ``run_ended``, because the gate observes every run that waits or holds a permit for over a second.
+
+A permit expires in two stages. The gate cancels its run, which stops its steps and returns the permit. If the run does
+not, as when it is held, the gate takes the permit back a little later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import timedelta
+from itertools import islice, takewhile
+from typing import Final, Literal, TypeAlias, TypeVar
+
+import msgspec
+
+from actorkit.call_context import context
+from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.limits.rules import DECLARED, Rules, gap_us, has_room, token_at_us
+from actorkit.limits.tickets import (
+    LIMIT_TYPE,
+    Admitted,
+    Configured,
+    Granted,
+    KeyState,
+    LimitState,
+    Loaded,
+    Observed,
+    Queued,
+    Released,
+    Swept,
+    Ticket,
+    Unloaded,
+    WakeSet,
+    signal_name,
+)
+from actorkit.limits.turns import Turns
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.commands import command
+from actorkit.workflow.entity import HANDLERS
+
+__all__ = ["Answer", "LimitEntity"]
+
+T = TypeVar("T")
+Answer: TypeAlias = Literal["granted", "queued", "full"]
+
+SIZE_MAX = 200_000
+"""The most tickets, and the most keys, that a gate takes from keys that already have ``_FEW`` waiting."""
+_FEW: Final = 10
+"""Keys with fewer waiting tickets have a quarter more room, so that one key cannot shut out the others."""
+_SENDS_AT_ONCE: Final = 500
+_OBSERVE_AFTER_US: Final = 1_000_000
+_POLL_MIN_US, _POLL_MAX_US = 10_000_000, 300_000_000
+_POLLED_MAX: Final = 20
+_LATE_MAX_US: Final = 50_000
+"""At rates above 20 a second, a grant may be dated back this far. Otherwise late reminders would lower the rate."""
+_STOPPING_MAX_US: Final = 30_000_000
+"""The longest time that a cancelled run gets to return an expired permit."""
+_OUTAGE_US: Final = 60_000_000
+"""A reminder that is this late shows an outage, in which holders could not finish."""
+_STALLED_US: Final = 3_600_000_000
+_SWEEP_US: Final = 60_000_000
+_CHECKPOINT_EVENTS: Final = 1_000
+_LOADED_AT_ONCE: Final = 300
+_UNUSED_KEY: Final = KeyState()
+
+
+class LimitEntity(
+    PersistentActor[
+        LimitState,
+        Configured | Queued | Admitted | Granted | Released | Observed | WakeSet | Swept | Unloaded | Loaded,
+    ],
+    name=LIMIT_TYPE,
+):
+    """The permits of the limit whose name is this entity's id."""
+
+    __keep__ = timedelta(hours=1)
+    __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
+
+    _turns: Turns | None = None
+    _warned_us = 0
+
+    @command
+    def enter(self, id: int, seed: int, run: str, key: str, priority: int, rules: Rules) -> Answer:
+        """Request a permit. A queued request is granted by a signal. ``rules`` apply if this node lacks the limit."""
+        state, now_us = self.state, self.context.now_us
+        if (known := state.holders.get(id) or state.waiting.get(id)) is not None:
+            return "queued" if known.place else "granted"
+        rules, turns = self._prepare(rules)
+        used = state.keys.get(key, _UNUSED_KEY)
+        if state.size >= SIZE_MAX + (SIZE_MAX // 4 if used.waiting < _FEW else 0):
+            self._conclude(rules, turns)
+            return "full"
+        is_free = (
+            has_room(rules.total, len(state.holders))
+            and has_room(rules.each_key, used.holding)
+            and max(token_at_us(rules.total, state.full_us), token_at_us(rules.each_key, used.full_us)) <= now_us
+            and turns.next(now_us) is None
+        )
+        if is_free:
+            self.emit(Admitted(Ticket(-priority, 0, id, seed, run, key, now_us)))
+            turns.added(state.holders[id])
+        else:
+            self.emit(Queued(Ticket(-priority, state.places + 1, id, seed, run, key, now_us)))
+            turns.added(state.waiting[id])
+            self._observe(state.waiting[id])
+        self._conclude(rules, turns)
+        return "granted" if is_free else "queued"
+
+    @command
+    def leave(self, id: int, has_permit: bool) -> None:
+        """Return a ticket. ``has_permit``: the run has received the grant."""
+        state = self.state
+        if (ticket := state.holders.get(id) or state.waiting.get(id)) is None:
+            return
+        rules, turns = self._prepare()
+        if not has_permit and ticket.place and id in state.holders:
+            self._send(ticket, "revoke", signal_name(self.entity_id), msgspec.msgpack.encode(id))
+        self._release(ticket, turns)
+        self._conclude(rules, turns)
+
+    @command
+    def run_ended(self, run: str, seed: int) -> None:
+        """Return all tickets of an execution that has ended."""
+        state = self.state
+        rules, turns = self._prepare()
+        for id in turns.ids_of(seed):
+            ticket = state.holders.get(id) or state.waiting.get(id)
+            if ticket is not None and ticket.run == run:
+                self._release(ticket, turns)
+        self._conclude(rules, turns)
+
+    @command
+    def wake(self) -> None:
+        """Grant and expire the permits whose time has come, and observe the runs that have held theirs for a while."""
+        state, now_us = self.state, self.context.now_us
+        rules, turns = self._prepare()
+        self.context.call.trace = NO_TRACE
+        unobserved = (state.holders[id] for id in islice(state.unobserved, _SENDS_AT_ONCE))
+        if due := list(takewhile(lambda ticket: ticket.since_us + _OBSERVE_AFTER_US <= now_us, unobserved)):
+            for ticket in due:
+                self._observe(ticket)
+            self.emit(Observed(tuple(ticket.id for ticket in due)))
+        if state.waiting and now_us - state.active_us >= _POLL_MAX_US:
+            # A node of release 0.1.1 ends a run without notifying its observers.
+            first = now_us // _POLL_MAX_US * _POLLED_MAX % max(len(state.holders), 1)
+            for ticket in islice(state.holders.values(), first, first + _POLLED_MAX):
+                self._observe(ticket)
+        if rules.hold_us and state.wake_us and now_us - state.wake_us > _OUTAGE_US:
+            self.emit(WakeSet(state.wake_us, resumed_us=now_us))
+        self._expire(rules, turns)
+        self._warn_if_stalled()
+        self._conclude(rules, turns, was_woken=True)
+
+    def _expire(self, rules: Rules, turns: Turns) -> None:
+        state, now_us = self.state, self.context.now_us
+        for id, at_us in list(islice(state.expiring.items(), _SENDS_AT_ONCE)):
+            if at_us + _stopping_us(rules) <= now_us:
+                self._release(state.holders[id], turns, expired_us=now_us)
+        due = list(takewhile(lambda each: each[0] <= now_us, islice(self._expiries(rules), _SENDS_AT_ONCE)))
+        for _, ticket in due:
+            self.context.log.warning(
+                "limit.permit_expired",
+                limit=self.entity_id,
+                run=ticket.run,
+                held_s=round((now_us - ticket.since_us) / 1e6),
+                action="The run is cancelled." if rules.expiry_cancels else "The run continues without a permit.",
+            )
+            if rules.expiry_cancels:
+                with context(reason=f"the permit of limit {self.entity_id} expired"):
+                    self._observe(ticket, cancel=True)
+            else:
+                self._release(ticket, turns, expired_us=now_us)
+        if due and rules.expiry_cancels:
+            self.emit(Observed((), tuple(ticket.id for _, ticket in due), now_us))
+
+    def _expiries(self, rules: Rules) -> Iterator[tuple[int, Ticket]]:
+        """The holders that have not expired, oldest first, each with the time at which it will."""
+        state = self.state
+        for ticket in state.holders.values() if rules.hold_us else ():
+            if ticket.id not in state.expiring:
+                yield state.expiry_us(ticket), ticket
+
+    def _warn_if_stalled(self) -> None:
+        """Log about once an hour that runs wait and no permit changes hands."""
+        state, now_us = self.state, self.context.now_us
+        if state.waiting and state.holders and now_us - self._warned_us >= _POLL_MAX_US:
+            since_us = max(next(reversed(state.holders.values())).since_us, next(iter(state.waiting.values())).since_us)
+            # The window of one poll keeps a gate that is passivated between its polls from logging each time.
+            if now_us - since_us >= _STALLED_US and now_us % _STALLED_US < _POLL_MAX_US:
+                self._warned_us = now_us
+                self.context.log.warning(
+                    "limit.stalled",
+                    limit=self.entity_id,
+                    waiting=len(state.waiting),
+                    holders=[ticket.run for ticket in islice(state.holders.values(), _POLLED_MAX)],
+                    hint="These runs have kept their permits for over an hour. If they are held, fix or terminate "
+                    "them, or give the limit hold_at_most=.",
+                )
+
+    def _prepare(self, callers: Rules | None = None) -> tuple[Rules, Turns]:
+        """Adopt this node's rules, and return them with the index."""
+        state, declared = self.state, DECLARED.get(self.entity_id)
+        rules = (callers or state.rules or Rules()) if declared is None else declared[0]
+        if rules != state.rules:
+            self.emit(Configured(rules, self.context.now_us))
+            self._turns = None
+        if self._turns is None or not self._turns.fits(state):
+            self._turns = Turns(state, rules.each_key)
+        return rules, self._turns
+
+    def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0) -> None:
+        self.emit(Released(ticket.id, expired_us))
+        turns.removed(ticket)
+
+    def _conclude(self, rules: Rules, turns: Turns, *, was_woken: bool = False) -> None:
+        """Grant what the rules allow, set the reminder, and keep state and history small."""
+        state, now_us = self.state, self.context.now_us
+        times: list[int] = []
+        if state.waiting:
+            # The poll applies changed rules when nothing else happens.
+            times.append(now_us + min(max((now_us - state.active_us) // 2, _POLL_MIN_US), _POLL_MAX_US))
+            if (again_us := self._grant(rules, turns)) is not None:
+                times.append(again_us)
+        if state.unobserved:
+            times.append(state.holders[next(iter(state.unobserved))].since_us + _OBSERVE_AFTER_US)
+        # While permits are expiring, a reminder is near, and other commands need not search past those holders.
+        if rules.hold_us and (was_woken or not state.expiring):
+            times += (at_us for at_us, _ in islice(self._expiries(rules), 1))
+        if state.expiring:
+            times.append(next(iter(state.expiring.values())) + _stopping_us(rules))
+        wake_us = max(min(times), now_us) if times else 0
+        if was_woken or (wake_us and not 0 < state.wake_us <= wake_us):
+            self.emit(WakeSet(wake_us))
+            if wake_us:
+                self.remind("wake", self.wake(), after=timedelta(microseconds=wake_us - now_us))
+        if now_us - state.swept_us >= _SWEEP_US and rules.each_key.per_second is not None:
+            self.emit(Swept(now_us))
+        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * state.size:
+            self._checkpoint()
+
+    def _grant(self, rules: Rules, turns: Turns) -> int | None:
+        """Grant permits to waiting tickets. Returns the time at which a rate allows more, if that is the obstacle."""
+        state, now_us = self.state, self.context.now_us
+        late_us = _LATE_MAX_US if max(gap_us(rules.total), gap_us(rules.each_key)) < _LATE_MAX_US else 0
+        for _ in range(_SENDS_AT_ONCE):
+            if not has_room(rules.total, len(state.holders)):
+                return None
+            ticket = turns.next(now_us)
+            total_us = token_at_us(rules.total, state.full_us)
+            if ticket is None:
+                return None if turns.next_token_us is None else max(turns.next_token_us, total_us)
+            if total_us > now_us:
+                return total_us
+            key_us = token_at_us(rules.each_key, state.keys[ticket.key].full_us)
+            token_us = max(total_us, key_us)
+            self.emit(Granted(ticket.id, max(token_us, ticket.since_us, now_us - late_us) if token_us else now_us))
+            turns.granted(ticket)
+            # The context of the run that made room must not reach the history of this one.
+            self.context.call.trace = NO_TRACE
+            name, value = signal_name(self.entity_id), msgspec.msgpack.encode(ticket.id)
+            self._send(ticket, "grant", f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, name, value)
+        return now_us
+
+    def _observe(self, ticket: Ticket, *, cancel: bool = False) -> None:
+        self._send(ticket, "observe", f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, 0, cancel)
+
+    def _send(self, ticket: Ticket, command: str, *arguments: object) -> None:
+        self.send(Call(NOWHERE, PersistenceId.parse(ticket.run), HANDLERS[command], arguments))
+
+    def _checkpoint(self) -> None:
+        """Let the history so far be removed. A checkpoint holds 1 MB, so the tickets follow it in further events."""
+        state = self.state
+        loaded = [
+            *(Loaded(holders=each) for each in _batches(state.holders.values())),
+            *(Loaded(waiting=each) for each in _batches(state.waiting.values())),
+            *(Loaded(unobserved=each) for each in _batches(state.unobserved)),
+            *(Loaded(keys=each) for each in _batches(state.keys.items())),
+            *(Loaded(expiring=each) for each in _batches(state.expiring.items())),
+        ]
+        self.emit(Unloaded(self.version))
+        self.__checkpoint__()
+        self.emit(*loaded)
+        self._turns = None
+
+
+def _stopping_us(rules: Rules) -> int:
+    return min(rules.hold_us or _STOPPING_MAX_US, _STOPPING_MAX_US)
+
+
+def _batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+    iterator = iter(items)
+    while batch := tuple(islice(iterator, _LOADED_AT_ONCE)):
+        yield batch

@@ -1,0 +1,223 @@
+"""Deciding: one call is handled, from its arguments to its answer, by a plain function that cannot wait.
+
+A ``Decision`` is what the handler knows as ``self.context``, and what gathers what it decides: events, messages to
+others, reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so the current
+decision is known by thread, and what a handler leaves behind (a task, another thread) finds none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from traceback import format_tb
+from types import MappingProxyType
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from actorkit import logs
+from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected
+from actorkit.ids import Origin, PersistenceId, Trace, event_link
+from actorkit.journal.protocols import Feature, NewEvent, Reminder, RunNote, Sending, Settlement, StreamOrigin
+from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
+from actorkit.serialization.encoding import check_size
+
+__all__ = ["Decider", "Decision", "without_frames"]
+
+_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Decider(Protocol):
+    """The entity that decides: a live one, or one that a test has made."""
+
+    pid: PersistenceId
+    stream: str
+    entity_type: EntityType
+    state: Any
+    sequence: int
+
+    def new_id(self) -> str:
+        """32 hexadecimal digits that nobody else gets."""
+        ...
+
+    def may_use(self, feature: Feature) -> bool:
+        """False if the journal is known to refuse the feature."""
+        ...
+
+    def check_channel(self, target: str) -> None:
+        """Raises ``Overloaded`` where too many messages wait for that stream."""
+        ...
+
+
+class Decision(msgspec.Struct, eq=False):
+    """One call being handled: time, ids and the log for its handler, and what that has decided so far.
+
+    Whoever makes one and runs it sets ``logs.here.decision`` to it for as long as anything belongs to it.
+    """
+
+    entity: Decider
+    call: Call[Any]
+    time_us: int
+    settles: Settlement | None = None
+    """The message or reminder that is handled, if it is one."""
+    events: list[NewEvent] = []
+    sends: list[Sending] = []
+    reminders: dict[str, Reminder] = {}
+    size_bytes: int = 0
+    """The size of the events, messages and reminders so far."""
+    note: RunNote | None = None
+    """The new row in the table of runs, where the entity is a run of a workflow."""
+    made: list[Call[Any]] = []
+    """Calls that the handler has made: each must come to be used."""
+    reply: Any = None
+    encoded: bytes = b""
+    """The reply as it is stored, and travels; empty where a query has a plain one."""
+    ending: CallError | None = None
+    """The error that the call ends with, if not with its reply."""
+    over: bool = False
+    effects: Sequence[Callable[[], None]] = ()
+    """Messages to plain actors (deprecated), which leave with the reply."""
+    stream_origin: StreamOrigin | None = None
+    """The last deletion or checkpoint among the events."""
+    feature: Feature | None = None
+    """The feature that the journal must use before the decision is stored."""
+    nested_context: dict[str, str] | None = None
+    """The context inside an ``actorkit.context`` block of the handler."""
+    onward: Trace | None = None
+    """The call's trace with the command's own span as the parent, if it has a span."""
+    is_too_large: bool = False
+    """True if the command has failed for its size. Getting there may have used up the lease and the deadline."""
+
+    # ---------------------------------------------------------------------------------- what handlers use as `context`
+
+    @property
+    def now_us(self) -> int:
+        """The time of this call and its events, in microseconds since 1970 UTC. It never decreases within an entity."""
+        return self.time_us
+
+    @property
+    def now(self) -> datetime:
+        """``now_us`` as an aware datetime in UTC."""
+        return _EPOCH_UTC + timedelta(microseconds=self.time_us)
+
+    def new_id(self) -> str:
+        """Returns a new unique id of 32 lowercase hexadecimal digits."""
+        return self.entity.new_id()
+
+    @property
+    def idempotency_key(self) -> str | None:
+        """The key that the caller gave, if any."""
+        return self.call.key
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """The values that the caller attached with ``actorkit.context``; read-only."""
+        return MappingProxyType(self.context_values())
+
+    @property
+    def log(self) -> Any:
+        """A structlog logger. Every line written during a handler carries the entity, the command and the trace."""
+        return logs.logger()
+
+    def log_fields(self) -> dict[str, str]:
+        """Returns the fields of every line that is written in this decision."""
+        trace = self.call.trace
+        trace_id = trace.trace_parent or trace.correlation
+        return {"entity": self.entity.stream, "command": self.call.command_id, "trace": trace_id}
+
+    # --------------------------------------------------------------------------------------------------------- running
+
+    @property
+    def has_decided(self) -> bool:
+        """True if there is anything to store, besides how the call ended."""
+        return bool(self.events or self.sends or self.reminders)
+
+    def context_values(self) -> dict[str, str]:
+        return self.call.trace.context if self.nested_context is None else self.nested_context
+
+    def caused(self) -> Trace:
+        """Returns the trace of a message, a reminder or a run that this command causes."""
+        trace, cause = self.onward or self.call.trace, self.call.command_id
+        parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
+        state = "" if trace.origin is None else trace.origin.trace_state
+        origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))
+        return Trace(self.call.trace.correlation or cause, cause, trace.trace_parent, origin)
+
+    def stored(self, call: object) -> tuple[str, bytes]:
+        """The stream that a call of the handler's goes to, and the call as it is stored."""
+        if not isinstance(call, Call):
+            raise TypeError(
+                f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."
+            )
+        if call.handler.kind != "command":
+            raise TypeError(f"{call!r} is a query, and its reply would be discarded. Send commands only.")
+        if call.key is not None or call.deadline_s is not None:
+            raise ValueError(
+                f"{call!r} takes no idempotency key and no deadline, because a message is always delivered and takes "
+                "effect once. Remove the options."
+            )
+        call.close()
+        target, signature, trace = str(call.pid), call.handler.signature, self.caused()
+        digest = signature.digest(call.args) if signature.may_be_cut else b""
+        causes = trace.correlation, trace.causation, trace.trace_parent
+        stored = StoredCall(target, call.handler.name, call.encoded_args, *causes, 0, digest, trace.origin)
+        return target, encode_stored_call(stored)
+
+    def run(self, actor: Any) -> None:
+        """Runs the handler; ``reply`` or ``ending`` is then what its caller gets."""
+        call = self.call
+        try:
+            reply = call.handler.invoke(actor, *call.args)
+            for made in self.made:
+                if made.progress == "made":
+                    raise RuntimeError(
+                        f"{made!r} was created but never sent, so it would do nothing. Pass it to self.send(...) or "
+                        "self.remind(...). Put code that handlers share in a plain method."
+                    )
+            if self.ending is None:
+                # Its caller gets what it would get at another node, or if the command came again.
+                encoding = call.handler.signature.reply
+                if call.handler.kind == "command":
+                    self.encoded, self.reply = encoding.store(reply, "the reply")
+                else:
+                    self.encoded, self.reply = encoding.keep(reply, "the reply")
+        except (Rejected, Overloaded) as refusal:
+            # Where it was raised is nobody's business, and would keep all that the handler had at hand.
+            refusal.__traceback__ = refusal.__context__ = refusal.__cause__ = None
+            self.ending = self.ending or self._as_sent(refusal)
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:  # noqa: BLE001 - whatever a handler raises ends its call
+            self.ending = self.ending or self.failure(error)
+        finally:
+            self.over = True
+
+    def _as_sent(self, refusal: Rejected | Overloaded) -> CallError | None:
+        """The refusal as its caller gets it, wherever that is."""
+        if isinstance(refusal, Overloaded):
+            return refusal
+        try:
+            stored = encode_rejection(b"", refusal)
+            check_size("the rejection", stored)
+            return decode_outcome(stored).rejection()
+        except Exception as error:  # noqa: BLE001 - what cannot be encoded is the handler's failure
+            return self.failure(error)
+
+    def failure(self, error: BaseException) -> HandlerFailed:
+        """Returns the error that the caller gets for an exception that is no refusal."""
+        why = f"{self.call.handler.name} failed ({type(error).__name__}: {error}), and its changes were discarded"
+        failure = HandlerFailed(self.entity.stream, why)
+        failure.__cause__ = error
+        return failure
+
+
+def without_frames(error: BaseException | None) -> None:
+    """Notes as text where an exception was raised, and lets go of the frames: they refer to all that their callers had
+    at hand, entities and calls among it, and so to the exception itself."""
+    while error is not None:
+        if error.__traceback__ is not None:
+            error.add_note("".join(format_tb(error.__traceback__)).rstrip())
+            error.__traceback__ = None
+        error = error.__cause__ or error.__context__

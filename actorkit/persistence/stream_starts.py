@@ -1,0 +1,60 @@
+"""The two built-in events that replace all earlier events of an entity. Recovery starts at the newest of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgspec.structs import force_setattr
+
+from actorkit.journal.listing import DELETED_TYPE
+from actorkit.journal.protocols import NewEvent
+from actorkit.persistence.events import Event, EventCodec
+from actorkit.persistence.state import Apply, State
+from actorkit.serialization.encoding import Encoding
+
+__all__ = ["DELETED", "STREAM_START_NAMES", "Checkpoint", "Deleted", "EntityCodec", "stream_start_appliers"]
+
+
+class Deleted(Event, name=DELETED_TYPE):
+    """The event that ``PersistentActor.delete`` appends. It has no fields.
+
+    Every entity can have it without declaring or applying it. A ``Table`` deletes the entity's rows when it sees the
+    event. Other projections handle it with ``@on(Deleted)``.
+    """
+
+
+class Checkpoint(Event, name="actorkit.Checkpoint"):
+    """The whole state of a built-in entity, so that retention can remove the events before this one."""
+
+    state: bytes
+
+
+DELETED: Final = NewEvent(Deleted.event_name, Deleted.event_version, b"\x80")
+STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name})
+
+
+class EntityCodec(EventCodec):
+    """Also knows the built-in events. They are not in ``by_name``, which holds the events that have stored schemas."""
+
+    def __init__(self, events: Iterable[type[Event]]) -> None:
+        super().__init__(events)
+        for event, encoding in _ENCODINGS.items():
+            self.encodings[event] = encoding
+            self._current[event.event_name, event.event_version] = encoding.decode
+
+
+_ENCODINGS: Final = {event: Encoding(event, event.event_name) for event in (Deleted, Checkpoint)}
+
+
+def stream_start_appliers(state: type[State], encoding: Encoding) -> dict[type[Event], Apply]:
+    """The functions that apply the built-in events to a state of this class, whose encoding is given."""
+    return {
+        Deleted: lambda target, _: _overwrite(target, state()),
+        Checkpoint: lambda target, event: _overwrite(target, encoding.decode(event.state)),
+    }
+
+
+def _overwrite(target: Any, source: Any) -> None:
+    for name in source.__struct_fields__:
+        force_setattr(target, name, getattr(source, name))

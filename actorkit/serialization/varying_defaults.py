@@ -1,0 +1,67 @@
+"""The digests that a value had while a ``default_factory``, such as ``date.today``, gave another default. Pure.
+
+``canonical`` leaves out the fields of dataclasses and structs that have their default, so midnight can change a digest.
+New digests cannot simply include such fields, because nodes of release 0.1.1 compare them too. Instead, a digest that
+does not match is compared with those that the same value had under earlier defaults.
+
+A digest does not say which value it left out. So only dates and datetimes before the present default are taken for
+earlier defaults. For other types that would hide real differences, as with ``default_factory=Decimal``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import date
+from itertools import islice, product
+from typing import Any, Final
+
+from actorkit.serialization.values import NO_DEFAULT, canonical, factories_of, values_in
+
+__all__ = ["earlier_defaults"]
+
+_GUESSES_MAX: Final = 32
+"""Each guess costs one digest."""
+
+
+def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
+    """Yields guesses at the defaults that the records in ``value`` once had, in the form that ``canonical`` takes."""
+    uses = _uses_of_factories(value)
+    # The last choice changes fastest. Factories with many values, such as ``datetime.now``, rarely matter.
+    choices = sorted(((ids, _guesses(factory(), values)) for factory, ids, values in uses), key=lambda c: -len(c[1]))
+    # The first combination is that of the present defaults.
+    for guesses in islice(product(*(guesses for _, guesses in choices)), 1, _GUESSES_MAX + 1):
+        yield {each: guess for (ids, _), guess in zip(choices, guesses, strict=True) for each in ids}
+
+
+def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], list[Any]]]:
+    """Each factory, with the ids of the callables that equal it and the values of the fields that have it."""
+    uses: list[tuple[Callable[[], Any], set[int], list[Any]]] = []
+    left = [value]
+    while left:
+        part = left.pop()
+        left += values_in(part) or ()
+        for name, factory in factories_of(part.__class__):
+            use = next((use for use in uses if use[0] == factory), None)
+            if use is None:
+                uses.append(use := (factory, set[int](), list[Any]()))
+            use[1].add(id(factory))
+            use[2].append(getattr(part, name))
+    return uses
+
+
+def _guesses(present: Any, values: list[Any]) -> list[Any]:
+    """The present default, and then the earlier ones that would give another digest, the most recent first."""
+    guesses = [canonical(present)]
+    if values_in(present) is not None:
+        return guesses
+    if guesses[0] in map(canonical, values):
+        guesses.append(NO_DEFAULT)
+    earlier = sorted({each for each in values if _is_before(each, present)}, reverse=True)
+    return [*guesses, *map(canonical, earlier[:_GUESSES_MAX])]
+
+
+def _is_before(value: Any, present: Any) -> bool:
+    try:
+        return isinstance(present, date) and type(value) is type(present) and value < present
+    except TypeError:  # only one of them has a time zone
+        return False

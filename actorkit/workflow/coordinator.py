@@ -1,0 +1,581 @@
+"""Drive: one run in this node's memory, from its start or its replay until it ends, waits or is lost.
+
+The drive passes outcomes from the ``StepDispatcher`` and from ``Signals`` to the execution, and has the ``ProgressSaver`` store
+them. Nothing repairs a drive. If the history differs from what the drive expects, or does not answer, the execution is
+dropped and replayed from the journal. A run that waits leaves its execution to the next drive in ``parking``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
+
+import msgspec
+import structlog
+
+from actorkit.errors import CallError, EventError, JournalError
+from actorkit.ids import PersistenceId, Trace
+from actorkit.persistence.calls import Call
+from actorkit.serialization.encoding import check_size
+from actorkit.sharding.shard import Shard
+from actorkit.workflow.causes import trace_of_run
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.defects import escaping_defect
+from actorkit.workflow.deterministic_loop import NEVER_US
+from actorkit.workflow.entity import (
+    GIVEN_MAX_BYTES,
+    HANDLERS,
+    TOO_LONG,
+    Activity,
+    CancelledBefore,
+    HistorySummary,
+    Late,
+)
+from actorkit.workflow.execution import (
+    Ending,
+    Failed,
+    FunctionExecution,
+    FunctionRejected,
+    NonDeterminismError,
+    Replaced,
+    Returned,
+)
+from actorkit.workflow.identity import scopes_of
+from actorkit.workflow.outcomes import CANCELLED, OVERTAKING, StepOutcome, encode_checked_rejection
+from actorkit.workflow.parts import Channels
+from actorkit.workflow.progress_saver import ProgressSaver
+from actorkit.workflow.replay import HistoryReader, prepare, replay
+from actorkit.workflow.rewound import AfterRewind
+from actorkit.workflow.services import RunServices
+from actorkit.workflow.signals import Signals, waiting_for
+from actorkit.workflow.state import Attempts, Began, PendingSignal, Phase
+from actorkit.workflow.step_dispatcher import StepDispatcher
+from actorkit.workflow.texts import located_error_text, storable
+from actorkit.workflow.work import Step, Wait
+
+__all__ = ["AGAIN_S", "RunCoordinator"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+AGAIN_S: Final = 0.1
+"""The pause before a run is taken up again, or a failed read is repeated."""
+_TIMER_MAX_S: Final = 60.0
+"""The clock may be set meanwhile."""
+_CHILDREN_MAX: Final = 1_000
+"""A run that waits for more runs at once stays in memory."""
+_POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
+"""A waiting parent looks at its children this often, since a node of the previous release does not wake it."""
+_NEVER: Final = 1 << 62
+
+
+@dataclass(slots=True)
+class _Replayed:
+    """What a replay has found out beside the execution. A parked execution keeps it."""
+
+    is_replaying: bool = False
+    dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    after_rewind: AfterRewind | None = None
+
+
+class _Parked(NamedTuple):
+    """An execution whose drive has ended."""
+
+    execution: FunctionExecution
+    saver: ProgressSaver
+    replayed: _Replayed
+
+    def close(self) -> None:
+        self.replayed.is_replaying = True
+        self.execution.close()
+
+
+class RunCoordinator:
+    """One run in memory."""
+
+    def __init__(
+        self,
+        services: RunServices,
+        pid: PersistenceId,
+        shard: Shard,
+        workflow: Workflow[Any, Any],
+        channels: Channels,
+    ) -> None:
+        self._services = services
+        self._pid = pid
+        self._stream = str(pid)
+        self._workflow = workflow
+        self.shard = shard
+        self.channels = channels
+        """The parts that it has published and not stored."""
+        self.is_wanted = False
+        """True if the newest note that was stored during this drive says that the run is running."""
+        self.is_live = False
+        """True from the end of the replay until the last save of this drive is sent."""
+        self.last_phase = ""
+        """``DONE`` or ``REFUSED`` once the function has ended so."""
+        fence = shard.number, shard.tenure
+        self._saver = ProgressSaver(services.region, pid, fence, channels)
+        self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
+        self._steps.changed = self._go_on
+        self._signals = Signals()
+        self._execution: FunctionExecution | None = None
+        self._hears_after = _NEVER
+        """The number of outcomes after which the body is told signals, whatever may have begun before."""
+        self._extended_at = 0
+        self._replayed = _Replayed()
+        self._is_woken = False
+        """True if a signal may have arrived since the last save."""
+        self._suspects: set[object] = set()
+        """Places in the code that may be on the way out of a defect. No step begins until that is known."""
+        self._checked: set[object] = set()
+        self._is_checking = False
+        self._timer: tuple[int, asyncio.TimerHandle] | None = None
+        self._active_s = services.loop.time()
+        """The time of the newest outcome, or of the beginning of the drive."""
+        self._closed = False
+
+    # ---------------------------------------------------------------------------------------------------- begin and end
+
+    def begin(self, began: Began | None, hears_after: int) -> None:
+        """Runs the workflow function from its beginning, or replays it from the journal."""
+        entity = self._services.region.memory.here.get(self._pid)
+        # A signal may have been accepted while the beginning was being stored.
+        if began is None or entity is None or entity.state is None or entity.state.signals:
+            self._hears_after = hears_after
+            self._services.begin_task(self._take_up())
+        else:
+            # Not in the turn in which the history learns that it has begun: what the body does is no matter of that.
+            self._services.loop.call_soon(self._begin, began)
+
+    def _begin(self, began: Began) -> None:
+        if self._closed:
+            return
+        self._saver.began_at = began.at
+        try:
+            self._run(began.rules, began, False)
+        except NonDeterminismError as unfit:
+            self._hold(str(unfit))
+            return
+        self.is_live = True
+        self._go_on()
+
+    def close(self, *, cancel: bool = True, parks: bool = False) -> None:
+        """Drops the run from memory. ``cancel``: its running step functions are cancelled."""
+        if self._closed:
+            return
+        self._closed, self.is_live = True, False
+        self._set_timer(None)
+        self._steps.close(cancel=cancel)
+        self._saver.close()
+        if (execution := self._execution) is not None:
+            parked = _Parked(execution, self._saver, self._replayed) if parks else None
+            if parked is None or not self._services.parking.park(self._stream, parked, execution.told, parked.close):
+                self._replayed.is_replaying = True
+                execution.close()
+        self.channels.changed(None)
+        self._services.left(self._stream)
+
+    def start_over(self, hears_after: int = _NEVER) -> None:
+        """Replays the run from the journal, if this node still owns it. Its shard may have moved away and back."""
+        if not self._closed:
+            self.close()
+            self._services.take_up_again(self._stream, AGAIN_S, hears_after)
+
+    def _leave(self, *, goes_on: bool, parks: bool = False) -> None:
+        """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
+        if not self._closed:
+            self.close(parks=parks)
+            if goes_on or self._is_woken or self.is_wanted:
+                self._services.take_up_again(self._stream, 0, _NEVER)
+
+    async def _take_up(self) -> None:
+        """Reads the journal, and tells the body all that it was told before."""
+        try:
+            situation = await self._situation()
+            if self._closed or self._unpark(situation):
+                return
+            if situation.is_over:
+                self._leave(goes_on=False)
+                return
+            self._resume(situation)
+            if self._overtakes(situation):
+                return
+            reader = await self._replay(situation)
+        except NonDeterminismError as unfit:
+            self._hold(str(unfit))
+        except (CallError, JournalError) as error:
+            _log.warning("workflow.not_taken_up", run=self._stream, why=str(error))
+            self.start_over()
+        except EventError as error:
+            _log.error("workflow.unreadable", run=self._stream, why=str(error))
+            self.close()
+        else:
+            execution = self._execution
+            if execution is not None and not self._closed:
+                self._saver.compare_compensations(execution, reader.compensations)
+                self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
+                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if situation.rewinds else None
+                self._go_live(execution, execution.asked(), reader.attempts)
+
+    def _resume(self, situation: HistorySummary, parked: ProgressSaver | None = None) -> None:
+        self._saver.resume(situation, parked)
+        self._signals.resume(situation.signals, situation.signalled)
+        self._extended_at = situation.extended_at
+
+    def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
+        self._suspects.update(step.suspect for step in asked if step.suspect is not None)
+        if (after_rewind := self._replayed.after_rewind) is not None:
+            asked = after_rewind.admit(execution, asked)
+        self._steps.resume(asked, execution.told, attempts, self._replayed.dropped)
+        self.is_live = True
+        self._go_on()
+
+    def _unpark(self, situation: HistorySummary) -> bool:
+        """Continues the run's parked execution. False: there is none that has exactly this history."""
+        parked = cast("_Parked | None", self._services.parking.take(self._stream))
+        if parked is None:
+            return False
+        execution = parked.execution
+        if situation.is_over or situation.rules != execution.rules or not parked.saver.has_stored(situation):
+            parked.close()
+            return False
+        self._resume(situation, parked.saver)
+        self._replayed = parked.replayed
+        if self._replayed.after_rewind is not None:
+            self._replayed.after_rewind.forget_steps()
+        self._attach(execution)
+        self._go_live(execution, [step for step in execution.open.values() if not isinstance(step.work, Wait)], {})
+        return True
+
+    def _overtakes(self, situation: HistorySummary) -> bool:
+        """Lets a cancellation overtake the newest stored outcome, if that makes the function return or commit.
+
+        True: it does, and the run starts over. Raises ``NonDeterminismError`` if the function commits even earlier.
+        """
+        cancel = self._signals.cancel
+        if cancel is None or situation.committed or not situation.told or self._hears_after >= situation.told:
+            return False
+        if self._hears_after < situation.told - 1:
+            raise NonDeterminismError(
+                "The run was cancelled, but the code calls commit() before steps that the history already has. Commit "
+                "after those steps, or terminate the run."
+            )
+        self._saver.add(StepOutcome(CANCELLED, OVERTAKING, b"", self._services.clock.wall_us()), cancel)
+        self._saver.save(None, Activity(), lambda _: self.start_over())
+        return True
+
+    async def _replay(self, situation: HistorySummary) -> HistoryReader:
+        self._replayed.is_replaying = situation.version > situation.began_at
+        # With a negative number it would commit before it can be told anything: so its body never runs.
+        cancel = self._signals.cancel if not situation.told and self._hears_after < 0 else None
+
+        def start(began: Began, never_began: bool) -> FunctionExecution:
+            if cancel is not None:
+                self._signals.pending.remove(cancel)
+                self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel)
+            execution = self._run(situation.rules, began, never_began or cancel is not None)
+            if self._closed:
+                execution.close()
+            return execution
+
+        reader = HistoryReader(self._services.store, self._stream, situation)
+        await replay(reader, start)
+        return reader
+
+    def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> FunctionExecution:
+        """Makes an execution, and runs it until it waits. Raises ``NonDeterminismError``."""
+        replayed = self._replayed
+        execution, body = prepare(self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying)
+        self._saver.key_scopes = scopes_of(began, rules)
+        trace = trace_of_run(self._stream, began.cause)
+        self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
+        if not is_trial:
+            self._attach(execution)
+        execution.run(body, cancelled=cancelled)
+        return execution
+
+    def _attach(self, execution: FunctionExecution) -> None:
+        self._execution = execution
+        execution.on_said, self.channels.told = self.channels.say, lambda: execution.told
+
+    def _situation(self) -> asyncio.Future[HistorySummary]:
+        region = self._services.region
+        return region.begin(Call(region, self._pid, HANDLERS["situation"], ()))
+
+    # --------------------------------------------------------------------------------------------- asked by the runner
+
+    def hear(self, signal: PendingSignal) -> None:
+        """Takes a signal that the history is accepting. The function receives it before any later outcome."""
+        self._is_woken = True
+        if signal.number <= self._signals.newest:
+            # The history has lost signals that this drive knows.
+            self._services.loop.call_soon(self.start_over)
+            return
+        # A timer that has not fired by now has not ended any wait.
+        self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
+        # The history is in the middle of a command.
+        self._services.loop.call_soon(self._go_on)
+
+    def signalled(self) -> None:
+        """Checks that the history is still that of this drive. The runner may have missed what was stored."""
+        self._is_woken = True
+        if self.is_live:
+            self._situation().add_done_callback(self._compare_history)
+
+    def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
+        has_failed = asked.cancelled() or asked.exception() is not None
+        if self.is_live and (has_failed or asked.result().is_over or asked.result().began_at != self._saver.began_at):
+            self.start_over()
+
+    def look_around(self) -> None:
+        """Called periodically: saves the run's progress for observers, and passivates an idle parent."""
+        execution = self._execution
+        if self._steps.is_lost:
+            self.start_over()
+        elif self.is_live and execution is not None:
+            if self._saver.has_news(execution) or execution.compensations.changed:
+                self._save()
+            if self._steps.children and not self._steps.is_busy:
+                self._go_on()
+
+    def activity(self) -> Activity:
+        """What the run is doing."""
+        execution = self._execution
+        if execution is None:
+            return Activity()
+        activity = self._steps.activity()
+        if activity is None:
+            step = next(iter(execution.open.values()), None)
+            activity = Activity("" if step is None else storable(step.label))
+        awaited = waiting_for(execution, self._steps.children.values())
+        return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
+
+    def compensations(self) -> dict[str, str]:
+        """The names of the pending compensations, by step."""
+        return {} if self._execution is None else self._execution.compensations.pending
+
+    # ----------------------------------------------------------------------------------------------------- what is next
+
+    def _go_on(self) -> None:
+        """Tells the body all that is new, begins the steps that it asks for, and stores what they rest on."""
+        execution, steps = self._execution, self._steps
+        if not self.is_live or execution is None:
+            return
+        if steps.is_lost and execution.ending is None and not steps.outcomes:
+            self.start_over()
+            return
+        while True:
+            self._tell_news(execution)
+            if steps.why_held:
+                self._hold(steps.why_held)
+                return
+            if execution.ending is not None:
+                self._end(execution, execution.ending)
+                return
+            if steps.is_busy and self._is_too_long(execution):
+                self._hold(
+                    f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
+                )
+                return
+            if self._suspects:
+                self._check_suspects(execution)
+            else:
+                steps.begin(execution.told)
+            if not steps.outcomes:
+                break
+        self._services.set_idle(self._stream, steps.only_follows)
+        if steps.is_lost:
+            self.start_over()
+        elif steps.is_busy:
+            self._stay(execution, is_awaited=steps.has_gated)
+        else:
+            self._rest(execution)
+
+    def _tell_news(self, execution: FunctionExecution) -> None:
+        steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
+        while True:
+            asked = execution.asked()
+            steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
+            for step in asked:
+                if step.suspect is not None and step.suspect not in self._checked:
+                    self._suspects.add(step.suspect)
+            for step in execution.abandoned():
+                steps.abandon(step)
+            if execution.ending is not None:
+                return
+            news = None
+            if signals.pending or not steps.outcomes:
+                news = signals.next_outcome(
+                    execution,
+                    self._services.clock.wall_us(),
+                    timers_only=bool(signals.pending) and self._is_catching_up(execution),
+                    cancel_first=execution.told >= self._hears_after,
+                    step_has_ended=bool(steps.outcomes),
+                )
+            if news is None:
+                if not steps.outcomes:
+                    return
+                outcome = steps.outcomes.popleft()
+                news = outcome if after_rewind is None else after_rewind.restored(outcome), None
+            self._active_s = self._services.loop.time()
+            self._saver.add(*news)
+            try:
+                execution.tell(news[0])
+            except NonDeterminismError as unfit:
+                execution.ending = Failed(unfit)
+
+    def _is_catching_up(self, execution: FunctionExecution) -> bool:
+        """True if the drive before this one may have begun what comes next, without having stored why.
+
+        It has if all goes as it went then. So nothing else is told until then: a cancelled run would not ask for those
+        steps again, and never undo them.
+        """
+        if execution.told >= min(self._steps.surely_new, self._hears_after) or len(execution.open) != 1:
+            return False
+        (step,) = execution.open.values()
+        return step.is_command and execution.loop.next_timer_us is None
+
+    def _is_too_long(self, execution: FunctionExecution) -> bool:
+        """True if the history is over its limit. A run that is cancelled or ends gets room to compensate each step."""
+        counted = execution.told - max(self._extended_at, 2 * (execution.winds_up_since or 0))
+        return counted > self._services.settings.outcomes_max and self._signals.cancel is None
+
+    def _stay(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
+        """Keeps the run in memory."""
+        if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_news(execution):
+            self._save()
+        self._set_timer(execution.loop.next_timer_us)
+
+    def _rest(self, execution: FunctionExecution) -> None:
+        """Lets a run with no step under way wait for a signal, a timer or its children."""
+        services, children = self._services, self._steps.children
+        timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
+        if timer_us is None and not execution.waits and not children:
+            self._hold(
+                "The workflow function waits for something that can never happen. It may await only steps, signals and "
+                "timers."
+            )
+        elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
+            self._stay(execution, is_awaited=True)
+        elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
+            # Each wake-up asks all children, so a parent of many stays for longer.
+            self._stay(execution, is_awaited=False)
+        else:
+            wake_us = NEVER_US if timer_us is None else timer_us
+            if children:
+                wake_us = min(wake_us, now_us + min(max(now_us - execution.loop.now_us, _POLL_MIN_US), _POLL_MAX_US))
+            awaited = tuple(dict.fromkeys(children.values()))
+            self._save(Phase.WAITING, wake_us=0 if wake_us >= NEVER_US else wake_us, children=awaited)
+
+    def _set_timer(self, at_us: int | None) -> None:
+        if self._timer is not None:
+            if self._timer[0] == at_us:
+                return
+            self._timer[1].cancel()
+            self._timer = None
+        if at_us is not None:
+            delay_s = min(max((at_us - self._services.clock.wall_us()) / 1e6, 0.0), _TIMER_MAX_S)
+            self._timer = at_us, self._services.loop.call_later(delay_s, self._time_passes)
+
+    def _time_passes(self) -> None:
+        self._timer = None
+        self._go_on()
+
+    # --------------------------------------------------------------------------------------------- cleanups and defects
+
+    def _check_suspects(self, execution: FunctionExecution) -> None:
+        """Starts the trial of ``defects`` once the history leads to the steps in question."""
+        if not self._is_checking and self._saver.stored == execution.told:
+            self._is_checking = True
+            self._services.begin_task(self._check(execution.rules, set(self._suspects)))
+
+    async def _check(self, rules: int, suspects: set[object]) -> None:
+        try:
+            read = partial(HistoryReader, self._services.store, self._stream, await self._situation())
+            defect = await escaping_defect(read, partial(self._run, rules, is_trial=True))
+        except (CallError, JournalError, EventError):
+            self.start_over()
+            return
+        self._is_checking = False
+        self._checked |= suspects
+        self._suspects -= suspects
+        if defect is None:
+            self._go_on()
+        elif self.is_live:
+            self._hold(located_error_text(defect))
+
+    # ------------------------------------------------------------------------------------------------------ the history
+
+    def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Any) -> None:
+        """Stores the progress. Any other phase than ``RUNNING`` makes it the last save of this drive."""
+        execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
+        activity = activity or self.activity()
+        if is_last:
+            self.is_live = self._is_woken = False
+        self._saver.save(execution, activity, partial(self._saved, phase), phase, **more)
+
+    def _saved(self, phase: str, answer: asyncio.Future[bool]) -> None:
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        if self._closed:
+            return
+        if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
+            # It is told just before the outcome that has made it decide.
+            self.start_over(hears_after=(execution.committed_after if execution.committed else execution.told) - 1)
+        elif error is not None:
+            if not isinstance(error, Late):
+                _log.warning("workflow.not_stored", run=self._stream, why=str(error))
+            self.start_over()
+        elif phase != Phase.RUNNING:
+            if self.last_phase == Phase.DONE and self._signals.pending:
+                self._log_unreceived()
+            self._leave(goes_on=answer.result(), parks=phase == Phase.WAITING)
+        else:
+            self._go_on()
+
+    def _log_unreceived(self) -> None:
+        # No class has a name with brackets, as the grants of limits do.
+        names = sorted({signal.name for signal in self._signals.pending if signal.name.isidentifier()})
+        if names:
+            why = "The run has returned without waiting for these signals."
+            _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
+
+    def _end(self, execution: FunctionExecution, ending: Ending) -> None:
+        """Stores how the body has ended, once its cancelled steps have stopped."""
+        if isinstance(ending, Failed):
+            self._hold(located_error_text(ending.error))
+            return
+        if not isinstance(ending, Replaced):
+            self.last_phase = Phase.DONE if isinstance(ending, Returned) else Phase.REFUSED
+        if not self._steps.stop_all():
+            self._set_timer(None)
+            return
+        more: dict[str, Any] = {"not_undone": tuple(execution.compensations.not_undone)}
+        activity = Activity()
+        try:
+            if isinstance(ending, FunctionRejected):
+                more["refusal"], activity = encode_checked_rejection(ending.refusal), Activity(self._last_step())
+            elif isinstance(ending, Replaced):
+                more["again"] = ending.again
+            else:
+                more["result"], _ = self._workflow.signature.reply.store(ending.value, "the result")
+                check_size("the result", more["result"], GIVEN_MAX_BYTES)
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            self._hold(f"The run's result or rejection cannot be stored: {error}")
+        else:
+            self._save(Phase.DONE, activity, **more)
+
+    def _hold(self, why: str) -> None:
+        """Holds a run that cannot go on with this code: nothing is undone, and nothing new begins."""
+        if self._closed:
+            return
+        why, self.last_phase = storable(why), ""
+        _log.error("workflow.held", run=self._stream, why=why)
+        now = self.activity()
+        self._steps.halt()
+        self._save(Phase.HELD, Activity(now.step or self._last_step(), now.attempt, now.error, why, (), now.failures))
+
+    def _last_step(self) -> str:
+        step = None if self._execution is None else self._execution.last_step
+        return "" if step is None else storable(step.label)

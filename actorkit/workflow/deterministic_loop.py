@@ -1,0 +1,354 @@
+"""BodyLoop: the event loop on which one run's workflow function (its "body") executes.
+
+It has no clock, no I/O and no threads. Its time is that of the newest outcome, and its timers fire when an outcome
+advances that time. So ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and ``TaskGroup`` behave the same on every
+replay. It runs on the thread of the process's own loop, whose current task is suspended meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Generator, MappingView, Sequence
+from contextlib import suppress
+from contextvars import Context, copy_context
+from heapq import heappop, heappush
+from types import FrameType
+from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
+from zlib import crc32
+
+from actorkit._util.bare_loop import BareLoop, Reach
+from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
+from actorkit.workflow.generators import Generators
+
+__all__ = ["NEVER_US", "DeterministicLoop", "body_loop"]
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+_CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
+_DROP_ROUNDS: Final = 5
+"""A task that catches its cancellation is cancelled, and then closed, this many times."""
+NEVER_US: Final = 253_370_764_800_000_000
+"""The beginning of the year 9999. Timers from then on never fire."""
+_AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
+"""Where ``asyncio.as_completed`` makes its tasks, before and since Python 3.13, and the name of its argument."""
+
+
+class Scheduled(asyncio.TimerHandle):
+    """The handle that ``call_soon`` and ``call_at`` return."""
+
+    # It is a TimerHandle to those who ask, and shares nothing with it but the interface.
+    __slots__ = ("args", "callback", "context", "when_us")
+
+    def __init__(
+        self, callback: Callable[..., object], args: tuple[Any, ...], context: Context, when_us: int = 0
+    ) -> None:
+        self.callback: Callable[..., object] | None = callback
+        self.args = args
+        self.context = context
+        self.when_us = when_us
+
+    def cancel(self) -> None:
+        self.callback = None
+        self.args = ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+    def when(self) -> float:
+        return self.when_us / 1e6
+
+    def __repr__(self) -> str:
+        return f"<call of {self.callback!r}>"
+
+    __hash__ = object.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+
+class _Task(asyncio.Task[T]):
+    """A task that is hashed by its number: so sets of tasks, as in ``asyncio.wait``, have the same order each time."""
+
+    def __init__(self, coroutine: Any, number: int, **options: Any) -> None:
+        # First, since asyncio puts it into a set at once.
+        self._number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+    def cancel(self, msg: Any = None) -> bool:
+        # A TaskGroup cancels its tasks while it handles the error that ends it.
+        cast("DeterministicLoop", self.get_loop()).note_error(sys.exception())
+        return super().cancel(msg)
+
+
+class DeterministicLoop(BareLoop):
+    """Runs the tasks of one workflow function until all of them wait."""
+
+    def __init__(self, owner: object, name: str, rules: int) -> None:
+        """``owner`` is what tasks find by the running loop; ``rules`` are the run's replay rules."""
+        self.owner = owner
+        self.now_us = 0
+        self.on_clock: Callable[[], None] = _nothing
+        """Called when the body looks at the time."""
+        self.on_error: Callable[[BaseException], None] = _nothing
+        """Called with errors that are on their way through the body."""
+        self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
+        """The tasks that have not ended, oldest first, each with the error that was being handled when it was made."""
+        self.cleanups: dict[asyncio.Task[Any], None] = {}
+        """The tasks among them that the end of the run waits for and does not cancel."""
+        self.generators = Generators()
+        self.generators.close = self._close_generator
+        self._rules = rules
+        self._outer_finalizer: Callable[[AsyncGenerator[Any, Any]], None] | None = None
+        self._outer_error: BaseException | None = None
+        self._made_ahead: dict[object, asyncio.Task[Any]] = {}
+        self._ready: deque[Scheduled] = deque()
+        self._timers: list[tuple[int, int, Scheduled]] = []
+        self._number = crc32(name.encode()) << 24
+
+    # ---------------------------------------------------------------------------------------------- asked by its owner
+
+    def run_until_waiting(self) -> None:
+        """Runs all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
+        ready = self._ready
+        before = enter_loop(self)
+        hooks = sys.get_asyncgen_hooks()
+        self._outer_finalizer, self._outer_error = hooks.finalizer, sys.exception()
+        sys.set_asyncgen_hooks(self.generators.started, self.generators.dropped)
+        try:
+            for _ in range(_CALLS_UNTIL_WAITING_MAX):
+                if not ready:
+                    return
+                call = ready.popleft()
+                if call.callback is not None:
+                    call.context.run(call.callback, *call.args)
+        finally:
+            sys.set_asyncgen_hooks(*hooks)
+            leave_loop(before)
+        raise RuntimeError(
+            "The workflow function is in a busy loop that never waits for a step, a signal or a timer. Await one of "
+            "these in the loop."
+        )
+
+    @property
+    def next_timer_us(self) -> int | None:
+        """The time of the first timer, in microseconds since 1970 UTC; ``None``: there is none."""
+        timers = self._timers
+        while timers and timers[0][2].callback is None:
+            heappop(timers)
+        return timers[0][0] if timers else None
+
+    def pass_time(self, until_us: int) -> bool:
+        """Fires the timers that are due at that time. False: there are none."""
+        any_due = False
+        while (next_us := self.next_timer_us) is not None and next_us <= until_us:
+            self._ready.append(heappop(self._timers)[2])
+            any_due = True
+        return any_due
+
+    def handled_error(self) -> BaseException | None:
+        """The error in whose ``except`` or ``finally`` block the current task runs, or was made."""
+        error = sys.exception()
+        if error is not None and error is not self._outer_error:
+            return error
+        task = asyncio.current_task(self)
+        return None if task is None else self.tasks.get(task)
+
+    def note_error(self, error: BaseException | None) -> None:
+        if error is not None and error is not self._outer_error:
+            self.on_error(error)
+
+    def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
+        """Starts a task that the end of the run waits for."""
+        self.cleanups[self._make_task(work)] = None
+
+    async def finish_cleanups(self) -> None:
+        """Waits for the cleanups, and closes the async generators that are still open."""
+        while True:
+            if self.cleanups:
+                await asyncio.wait(list(self.cleanups))
+            elif self._rules > 1 and self.generators:
+                for generator in self.generators.take_all():
+                    self._close_generator(generator)
+            else:
+                return
+
+    def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> bool:
+        if body_loop() is not self:
+            return False
+        if self._rules > 1:
+            self.clean_up(_closed(generator))
+        elif self._outer_finalizer is not None:
+            self._outer_finalizer(generator)
+        return True
+
+    def drop(self) -> None:
+        """Ends all tasks where they are. The caller must make sure that their cleanup code has no effect."""
+        self.on_clock = self.on_error = _nothing
+        self.generators.close = None
+        # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
+        for _ in range(_DROP_ROUNDS):
+            if not self.tasks:
+                break
+            for task in reversed(self.tasks):
+                task.cancel()
+            with suppress(Exception):
+                self.run_until_waiting()
+        if self.tasks:
+            self._close_tasks()
+        self.generators.take_all()
+        for held in (self.tasks, self.cleanups, self._made_ahead, self._ready, self._timers):
+            held.clear()
+        # Without cycles the memory of an evicted run is freed at once.
+        self.owner = self._outer_error = None
+
+    def _close_tasks(self) -> None:
+        before = enter_loop(self)
+        try:
+            for task in list(reversed(self.tasks)) * _DROP_ROUNDS:
+                with suppress(BaseException):
+                    cast("Coroutine[Any, Any, Any]", task.get_coro()).close()
+        finally:
+            leave_loop(before)
+
+    # ------------------------------------------------------------------------------------------------ asked by asyncio
+
+    def time(self) -> float:
+        """Seconds since 1970 UTC, as of the newest outcome."""
+        self.on_clock()
+        return self.now_us / 1e6
+
+    def call_soon(
+        self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        call = Scheduled(callback, args, copy_context() if context is None else context)
+        self._ready.append(call)
+        return call
+
+    def call_later(
+        self, delay: float, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    def call_at(
+        self, when: float, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        when_us = round(min(max(when * 1e6, 0), NEVER_US))
+        call = Scheduled(callback, args, copy_context() if context is None else context, when_us)
+        if when_us <= self.now_us:
+            self._ready.append(call)
+        else:
+            self._number += 1
+            heappush(self._timers, (when_us, self._number, call))
+        return call
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return asyncio.Future(loop=self)
+
+    def create_task(
+        self,
+        coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
+        *,
+        name: str | None = None,
+        context: Context | None = None,
+        **options: Any,
+    ) -> asyncio.Task[T]:
+        if coro not in self._made_ahead:
+            given = _given_to_as_completed(sys._getframe(1))  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+            if given is None or not self._make_in_order(given, coro):
+                return self._make_task(coro, name, context, **options)
+        return self._made_ahead.pop(coro)
+
+    def _make_in_order(self, given: object, first: object) -> bool:
+        """Makes the tasks of ``as_completed``, which would start them in the order of their memory addresses."""
+        kind = type(given)
+        is_ordered = issubclass(kind, Sequence | dict | MappingView)
+        if is_ordered and any(each is first for each in cast("Collection[object]", given)):
+            for each in cast("Collection[object]", given):
+                if asyncio.iscoroutine(each) and each not in self._made_ahead:
+                    self._made_ahead[each] = self._make_task(each)
+            return True
+        if self._rules > 1:
+            raise TypeError(
+                f"asyncio.as_completed would start the items of this {kind.__name__} in another order on each replay. "
+                "Give it a list of coroutines, or tasks."
+            )
+        return False
+
+    def _make_task(
+        self, coro: Any, name: str | None = None, context: Context | None = None, **options: Any
+    ) -> asyncio.Task[Any]:
+        self._number += 1
+        options.pop("eager_start", None)
+        task: asyncio.Task[Any] = _Task(
+            coro, self._number, loop=self, name=name, context=copy_context() if context is None else context, **options
+        )
+        self.tasks[task] = self.handled_error()
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        self.tasks.pop(task, None)
+        self.cleanups.pop(task, None)
+        if not task.cancelled():
+            self.note_error(task.exception())
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Ignores failures of tasks that are not awaited. A workflow function sees a failure by awaiting its task."""
+
+    def refusal(self, what: str, reach: Reach) -> Exception:
+        return RuntimeError(
+            f"A workflow function must be deterministic, so it has no {reach.value} (it asked for {what}). Move that "
+            "code into a function marked with @step, and await it."
+        )
+
+    def _has_no_life(self, *_: Any, **__: Any) -> Any:
+        """Refuses to manage the loop: only the runner of the body starts and ends it."""
+        raise self.refusal("the loop's own life cycle", Reach.THREADS)
+
+    run_forever = run_until_complete = stop = close = shutdown_asyncgens = shutdown_default_executor = _has_no_life
+    set_task_factory = set_exception_handler = set_debug = default_exception_handler = _has_no_life
+
+    def get_task_factory(self) -> None:
+        return None
+
+    def get_exception_handler(self) -> None:
+        return None
+
+    def get_debug(self) -> bool:
+        return False
+
+    def is_running(self) -> bool:
+        return True
+
+    def is_closed(self) -> bool:
+        return False
+
+
+def body_loop() -> DeterministicLoop | None:
+    """The loop of the current workflow function, if there is one."""
+    loop = current_loop()
+    return loop if isinstance(loop, DeterministicLoop) else None
+
+
+def _given_to_as_completed(frame: FrameType | None) -> object:
+    """The argument of ``asyncio.as_completed``, if that is the caller. asyncio tells a loop in no other way."""
+    while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
+        argument = _AS_COMPLETED.get(frame.f_code.co_qualname)
+        if argument is not None:
+            return frame.f_locals.get(argument, ())
+        frame = frame.f_back
+    return None
+
+
+async def _closed(generator: AsyncGenerator[Any, Any]) -> None:
+    await generator.aclose()
+
+
+def _nothing(*_: object) -> None:
+    pass

@@ -1,0 +1,329 @@
+"""Runner: executes the runs whose histories are in this node's shards.
+
+A run is activated when it starts, gets a signal or has a due timer, and when this node acquires its shard. There is no
+election: the shard's owner executes the run. If two nodes do, the history stores the outcomes of only one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+from actorkit._util.clock import Clock
+from actorkit._util.stalls import stall_watch
+from actorkit.errors import ConfigurationError, JournalError
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Append, NewEvent, Store
+from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.sharding.region import Region
+from actorkit.sharding.shard import Shard
+from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
+from actorkit.workflow.dependencies import Dependencies, Dependency
+from actorkit.workflow.ends import Ends
+from actorkit.workflow.entity import HANDLERS, RunEntity
+from actorkit.workflow.grace import Grace
+from actorkit.workflow.listening import Listening
+from actorkit.workflow.parts import Channels, Tail
+from actorkit.workflow.quarantine import Quarantine
+from actorkit.workflow.services import RunServices, Slots
+from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.state import Began, Ended, Phase, Rewound, Superseded
+from actorkit.workflow.texts import storable
+from actorkit.workflow.threads import StepThreads
+
+__all__ = ["RunHost"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+_PAGE: Final = 1_000
+_LOOK_AROUND_S: Final = 1.0
+"""Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
+_THREADS_END_S: Final = 2.0
+"""How long the threads of cancelled steps get to end before their dependencies close."""
+_codec: Final = entity_type_of(RunEntity).codec
+
+
+class RunHost:
+    """The runs that this process is executing."""
+
+    def __init__(
+        self,
+        region: Region,
+        store: Store,
+        ends: Ends,
+        listening: Listening,
+        *,
+        clock: Clock,
+        settings: WorkflowSettings,
+        overrides: dict[Dependency[Any], object],
+    ) -> None:
+        self.region = region
+        self.store = store
+        self.ends = ends
+        self.listening = listening
+        listening.source = self
+        self.begun = 0
+        """The number of drives that there have been."""
+        self.settings = settings
+        self.loop = asyncio.get_running_loop()
+        self._stalls = stall_watch(self.loop)
+        threads = StepThreads(settings.threads_max)
+        self.services = RunServices(
+            loop=self.loop,
+            region=region,
+            store=store,
+            ends=ends,
+            clock=clock,
+            settings=settings,
+            slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
+            dependencies=Dependencies(overrides, threads, settings.open_timeout_s),
+            threads=threads,
+            grace=Grace(self.loop, settings.stop_timeout_s),
+            quarantine=Quarantine(self.loop),
+            begin_function=lambda _, call: call.begin(),
+            begin_task=self.begin_task,
+            take_up_again=self.take_up_again,
+            set_idle=self._set_idle,
+            left=self.left,
+        )
+        region.may_hand_off = self.services.grace.is_over
+        self._drives: dict[str, RunCoordinator] = {}
+        self._idle: set[str] = set()
+        """The runs in memory that only wait for other runs."""
+        self._resting: OrderedDict[str, None] = OrderedDict()
+        """The waiting runs whose entity may still be in memory, oldest first."""
+        self._unread: dict[int, None] = {}
+        """Shards whose active runs have not been looked for."""
+        self._has_unread = asyncio.Event()
+        self._has_room = asyncio.Event()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._looks_around = False
+        """True while ``_look_around`` is scheduled: as long as any run is under way here."""
+        self._closed = False
+
+    def start(self) -> None:
+        """Starts activating the runs of this node's shards."""
+        self.begin_task(self._take_up_active())
+
+    def _look_around(self) -> None:
+        grace = self.services.grace
+        for number in list(grace.leaving):
+            if not self._closed and not self.region.shards[number].belongs_to:
+                grace.call_off(number)
+        for drive in list(self._drives.values()):
+            drive.look_around()
+        self._looks_around = bool(self._drives)
+        if self._looks_around:
+            self.loop.call_later(_LOOK_AROUND_S, self._look_around)
+
+    def drop(self) -> None:
+        """Leaves all runs as they are. The next owners of their shards continue them."""
+        self._closed = True
+        for drive in list(self._drives.values()):
+            drive.close(cancel=False)
+        self.services.parking.close()
+
+    async def close(self) -> None:
+        """Gives running steps their grace period. Then drops all runs, and ends what still runs for them."""
+        self._closed = True
+        try:
+            await self.services.grace.finish()
+        finally:
+            self.drop()
+            for task in self._tasks:
+                task.cancel()
+        threads, timeout_s = self.services.threads, self.settings.stop_timeout_s
+        await threads.drain(min(timeout_s, _THREADS_END_S))
+        if self._tasks and (left := (await asyncio.wait(self._tasks, timeout=max(timeout_s, AGAIN_S)))[1]):
+            _log.warning("workflow.steps_left_running", count=len(left), hint="A step ignores its cancellation.")
+        await self.services.dependencies.close(timeout_s)
+        await threads.drain(0)
+        threads.close()
+
+    def begin_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self.loop.create_task(work, name="actorkit.workflow")
+        self._tasks.add(task)
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _log.critical("workflow.crashed", exc_info=error)
+
+    @property
+    def under_way(self) -> int:
+        """The number of runs in memory, for metrics."""
+        return len(self._drives)
+
+    def tell(self, pid: PersistenceId, command: str, *args: object) -> asyncio.Future[Any]:
+        """Calls a command or query of a run. This program need not know its workflow."""
+        return self.region.begin(Call(self.region, pid, HANDLERS[command], args))
+
+    async def terminate(self, pid: PersistenceId, reason: str = "") -> list[str]:
+        """The same as ``RunReference.terminate``, for a program that need not know the workflow."""
+        undone: list[str] = await self.tell(pid, "terminate", storable(reason))
+        return undone
+
+    async def rewind(self, pid: PersistenceId, step: str, *, force: bool = False) -> list[str]:
+        """The same as ``RunReference.rewind``, for a program that need not know the workflow."""
+        return await self.ends.rewind(pid, step, force=force)
+
+    def live_run(self, stream: str) -> RunCoordinator | None:
+        """The run, if it is being executed or replayed here."""
+        return self._drives.get(stream)
+
+    # ------------------------------------------------------------------------------------------------ what is to go on
+
+    def served(self, shard: Shard) -> None:
+        """Looks for unfinished runs in a shard that this node has acquired."""
+        for drive in list(self._drives.values()):
+            if drive.shard is shard:
+                # The epoch was raised: of what was stored in doubt, ``decided`` is never told.
+                drive.signalled()
+        self._look_for_runs(shard)
+
+    def _look_for_runs(self, shard: Shard) -> None:
+        self._unread[shard.number] = None
+        self._has_unread.set()
+
+    def evicted(self, shard: Shard) -> None:
+        """Drops the shard's runs. Its next owner continues them."""
+        for drive in list(self._drives.values()):
+            if drive.shard is shard:
+                drive.start_over()
+        self.services.grace.call_off(shard.number)
+
+    def decided(self, append: Append) -> None:
+        """Acts on what a run's history has stored: its end, a signal, or a wake-up."""
+        note, stream = append.run, append.stream
+        assert note is not None
+        if self._stalls is not None:
+            self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
+        self._resting.pop(stream, None)
+        if note.phase == Phase.WAITING:
+            self._rests(stream)
+        events = {event.type: event for event in append.events}
+        drive = self._drives.get(stream)
+        if Began.event_name in events and (append.expected or self._is_full):
+            # It will be read from the journal, although none of its steps can have begun.
+            self.services.note_alive(stream, self.region.shards[append.shard].tenure)
+        if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
+            self.ends.superseded(stream)
+        if (event := events.get(Ended.event_name)) is not None:
+            ending: Ended = _decoded(event)
+            self.ends.ended(stream, ending.result, ending.refusal, is_replaced=Began.event_name in events)
+            self.listening.changed(stream)
+            if ending.terminated and drive is not None:
+                drive.close()
+                return
+        if drive is None:
+            if note.phase == Phase.RUNNING:
+                event = events.get(Began.event_name)
+                self.take_up(stream, _decoded(event) if event is not None and append.expected == 0 else None)
+        elif Rewound.event_name in events:
+            drive.start_over()
+        else:
+            drive.is_wanted = note.phase == Phase.RUNNING
+
+    def _rests(self, stream: str) -> None:
+        """Notes a run that has begun to wait, and passivates the longest waiting one if there are too many."""
+        if len(self._resting) >= max(self.settings.waiting_in_memory_max, 1):
+            oldest, _ = self._resting.popitem(last=False)
+            entity = self.region.memory.here.get(PersistenceId.parse(oldest))
+            if entity is not None and entity.idle and oldest not in self._drives:
+                self.region.memory.remove(entity)
+        self._resting[stream] = None
+
+    def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
+        """Continues a run unless it is active; from ``began`` if nothing else has happened yet."""
+        if self._closed or stream in self._drives:
+            return
+        shard = self.region.shard_of(stream)
+        if not shard.direct:
+            if shard.epoch:
+                # It is being handed off, which may yet come to nothing, or its epoch is raised.
+                self.take_up_again(stream, AGAIN_S, hears_after)
+            return
+        if self._is_full:
+            # It stands in the journal as active, where it is found when there is room.
+            self._look_for_runs(shard)
+            return
+        pid = PersistenceId.parse(stream)
+        try:
+            workflow = self.region.known(pid.type).cls.workflow
+        except ConfigurationError as error:
+            _log.error("workflow.unknown", run=stream, why=str(error))
+            return
+        self.begun += 1
+        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self.listening.changed, stream))
+        drive = self._drives[stream] = RunCoordinator(self.services, pid, shard, workflow, channels)
+        if not self._looks_around:
+            self._looks_around = True
+            self.loop.call_later(_LOOK_AROUND_S, self._look_around)
+        drive.begin(began, hears_after)
+
+    def take_up_again(self, stream: str, after_s: float, hears_after: int) -> None:
+        """Replays a run from the journal, after a short delay."""
+        self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
+
+    def tail(self, stream: str, channel: str) -> Tail | None:
+        """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
+        drive = self._drives.get(stream)
+        return None if drive is None else drive.channels.tails.get(channel)
+
+    def left(self, stream: str) -> None:
+        """Frees the slot of a run that is no longer active here."""
+        self._drives.pop(stream, None)
+        self._idle.discard(stream)
+        if not self._is_full:
+            self._has_room.set()
+
+    def _set_idle(self, stream: str, is_idle: bool) -> None:
+        if not is_idle:
+            self._idle.discard(stream)
+            return
+        self._idle.add(stream)
+        if not self._is_full:
+            self._has_room.set()
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._drives) - len(self._idle) >= self.settings.runs_max
+
+    async def _take_up_active(self) -> None:
+        """Looks for runs in the shards that have come here, as far as there is room for them."""
+        while True:
+            await self._has_unread.wait()
+            self._has_unread.clear()
+            shards, after = list(self._unread), ""
+            self._unread.clear()
+            while True:
+                await self._wait_for_room()
+                try:
+                    streams = await self.store.active_runs(shards, after=after, limit=_PAGE)
+                except JournalError as error:
+                    _log.warning("workflow.nothing_read", why=str(error))
+                    await asyncio.sleep(AGAIN_S)
+                    continue
+                for stream in streams:
+                    await self._wait_for_room()
+                    self.take_up(stream)
+                if len(streams) < _PAGE:
+                    break
+                after = streams[-1]
+
+    async def _wait_for_room(self) -> None:
+        while self._is_full:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+
+def _decoded(event: NewEvent) -> Any:
+    return _codec.decode(event.type, event.version, event.payload)

@@ -1,0 +1,192 @@
+"""Saver: collects the progress of one run in memory, and gives it to the history in order."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.persistence.calls import Call
+from actorkit.sharding.region import Region
+from actorkit.workflow.entity import HANDLERS, Activity, Advance, HistorySummary
+from actorkit.workflow.execution import FunctionExecution
+from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
+from actorkit.workflow.parts import Channels
+from actorkit.workflow.state import Attempts, PendingSignal, Phase, chained
+
+__all__ = ["UNSAVED_MAX", "ProgressSaver"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+UNSAVED_MAX: Final = 64
+"""Outcomes that are not stored although they could be: so many steps at most are asked for again after a crash."""
+_UNSAVED_MAX_BYTES: Final = 1 << 16
+_IN_FLIGHT_MAX: Final = 4
+"""Further progress waits for one of these saves, and then goes in one piece."""
+_MANY_OUTCOMES: Final = 10_000
+
+
+class ProgressSaver:
+    """What one run has not stored yet, and how much of it the history has confirmed."""
+
+    def __init__(self, region: Region, pid: PersistenceId, fence: tuple[int, int], channels: Channels) -> None:
+        self._region = region
+        self._pid = pid
+        self._fence = fence
+        self._channels = channels
+        self.began_at = 0
+        self.key_scopes: tuple[str, str] = "", ""
+        """Part of the keys of entity commands, and of step functions. See ``identity.scopes_of``."""
+        self.trace = NO_TRACE
+        self.stored = 0
+        """The number of outcomes that are stored."""
+        self.commit_is_stored = False
+        self.in_flight = 0
+        self.is_wanted = False
+        """True if something waits for the next save, or should be visible soon."""
+        self._outcomes: list[StepOutcome] = []
+        self._outcomes_bytes = 0
+        self._heard: list[PendingSignal] = []
+        self._attempts: dict[str, Attempts] = {}
+        self._after_stored: list[Callable[[], None]] = []
+        self._sent = 0
+        self._chain = b""
+        """The digest of the ``_sent`` outcomes that were given to the history."""
+        self._commit_is_sent = False
+        self._waits: tuple[tuple[str, bytes], ...] = ()
+        self._waits_changes = -1
+        self.compensated: set[str] = set()
+        """The steps that have a pending compensation according to the history."""
+
+    def resume(self, situation: HistorySummary, parked: ProgressSaver | None = None) -> None:
+        """Continues a stored history. With the saver of a ``parked`` execution, no replay follows."""
+        self.began_at, self._chain, self._waits = situation.began_at, situation.chain, situation.waits
+        self._sent = self.stored = situation.told
+        self._commit_is_sent = self.commit_is_stored = situation.committed
+        self._channels.stored = {"": (situation.published, situation.said), **situation.channels}
+        if parked is not None:
+            self.key_scopes, self.trace, self.compensated = parked.key_scopes, parked.trace, parked.compensated
+            self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
+
+    def has_stored(self, situation: HistorySummary) -> bool:
+        """True if the history is as the last save has left it."""
+        own = self.began_at, self._chain, self._commit_is_sent
+        return own == (situation.began_at, situation.chain, situation.committed)
+
+    def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
+        """Has the next save correct the stored compensations, after a replay."""
+        self.compensated = {step for step, name in stored.items() if name}
+        execution.compensations.changed.update(dict.fromkeys(sorted(self.compensated)))
+
+    def add(self, outcome: StepOutcome, signal: PendingSignal | None = None) -> None:
+        """Adds an outcome, with the signal that it consumes."""
+        self._outcomes.append(outcome)
+        self._outcomes_bytes += len(outcome.reply) + len(outcome.refusal)
+        if signal is not None:
+            self._heard.append(signal)
+
+    def add_attempts(self, attempts: Attempts, after_stored: Callable[[], None] | None = None) -> None:
+        self._attempts[attempts.step] = attempts
+        if after_stored is not None:
+            self.flush(after_stored)
+
+    def flush(self, after_stored: Callable[[], None]) -> None:
+        """Asks for a save soon, and calls ``after_stored`` when all progress so far is stored."""
+        self._after_stored.append(after_stored)
+        self.is_wanted = True
+
+    def is_due(self, execution: FunctionExecution, *, is_awaited: bool) -> bool:
+        """True if a run that goes on should save now; ``is_awaited``: a step waits for it."""
+        if self._outcomes_bytes >= _UNSAVED_MAX_BYTES:
+            return True
+        waits_differ = execution.waits_changes != self._waits_changes and bool(execution.waits or self._waits)
+        is_due = is_awaited or self.is_wanted or waits_differ or len(self._outcomes) >= UNSAVED_MAX
+        return is_due and self.in_flight < _IN_FLIGHT_MAX
+
+    def has_news(self, execution: FunctionExecution) -> bool:
+        """True if there is anything to save, other than compensations."""
+        if execution.waits_changes != self._waits_changes:
+            if tuple(execution.waits) != self._waits:
+                return True
+            self._waits_changes = execution.waits_changes
+        is_commit = execution.committed and not self._commit_is_sent
+        return bool(self._outcomes or self.is_wanted or is_commit or self._channels.storable)
+
+    def save(
+        self,
+        execution: FunctionExecution | None,
+        activity: Activity,
+        saved: Callable[[asyncio.Future[bool]], None],
+        phase: str = Phase.RUNNING,
+        **more: Any,
+    ) -> None:
+        """Sends all progress, and ``more`` fields of ``Advance``. Without an execution only the phase changes."""
+        outcomes = self._outcomes
+        if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
+            hint = "Use run.again(...) to start a new history."
+            _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
+        if execution is not None:
+            more = self._progress_of(execution, is_end=phase == Phase.DONE) | more
+        if self._heard:
+            more["heard"] = tuple(signal.number for signal in self._heard)
+            more["checksums"] = tuple(signal.checksum for signal in self._heard)
+        encoded = encode_outcomes(outcomes) if outcomes else b""
+        advance = Advance(
+            self.began_at, self._chain, phase, activity, len(outcomes), encoded, waits=self._waits, **more
+        )
+        self._sent += len(outcomes)
+        self._chain = chained(self._chain, encoded)
+        confirmed = partial(self._answered, self._sent, self._commit_is_sent, self._after_stored, saved)
+        self._outcomes, self._outcomes_bytes, self._heard, self._attempts, self._after_stored = [], 0, [], {}, []
+        self.is_wanted = False
+        self.in_flight += 1
+        call: Call[bool] = Call(self._region, self._pid, HANDLERS["advance"], (advance,), trace=self.trace)
+        # The history rejects the call if another node executes the run by now.
+        call.fence = self._fence
+        self._region.begin(call).add_done_callback(confirmed)
+
+    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> dict[str, Any]:
+        progress: dict[str, Any] = {"channels": self._channels.store()} if self._channels.tails else {}
+        if execution.committed and not self._commit_is_sent:
+            progress["committed_after"], self._commit_is_sent = execution.committed_after, True
+        if execution.waits_changes != self._waits_changes:
+            self._waits, self._waits_changes = tuple(execution.waits), execution.waits_changes
+        if not is_end:
+            progress["attempts"] = tuple(self._attempts.values())
+            progress["compensations"] = self._changed_compensations(execution)
+        elif execution.compensations.called:
+            # This lets a timeline tell compensations from other steps. The end of the run clears them from its state.
+            progress["compensations"] = tuple(execution.compensations.called)
+        return progress
+
+    def _changed_compensations(self, execution: FunctionExecution) -> tuple[tuple[str, str], ...]:
+        pending, changed = execution.compensations.pending, execution.compensations.changed
+        steps = [step for step in changed if (step in pending) != (step in self.compensated)]
+        changed.clear()
+        self.compensated.symmetric_difference_update(steps)
+        return tuple((step, pending.get(step, "")) for step in steps)
+
+    def _answered(
+        self,
+        count: int,
+        committed: bool,
+        after_stored: list[Callable[[], None]],
+        saved: Callable[[asyncio.Future[bool]], None],
+        answer: asyncio.Future[bool],
+    ) -> None:
+        self.in_flight -= 1
+        if not answer.cancelled() and answer.exception() is None:
+            self.stored, self.commit_is_stored = count, committed
+            for then in after_stored:
+                then()
+            if self._channels.tails:
+                # A listener that was behind finds these parts in the journal now.
+                self._channels.changed(None)
+        saved(answer)
+
+    def close(self) -> None:
+        self._after_stored = []

@@ -1,0 +1,139 @@
+"""Reads the current history of a run from the journal, and replays it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any, Final
+
+from actorkit.errors import JournalUnavailable
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Journal
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.workflow.causes import trace_of_run
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.entity import HistorySummary, RunEntity
+from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
+from actorkit.workflow.run_context import Run
+from actorkit.workflow.state import Attempts, Began, Committed, Rewound, Told
+
+__all__ = ["HistoryReader", "prepare", "replay"]
+
+_PAGE_EVENTS: Final = 1_000
+_TOLD_AT_ONCE: Final = 200
+"""Outcomes that are replayed in one turn of the loop."""
+_codec: Final = entity_type_of(RunEntity).codec
+
+
+class HistoryReader:
+    """Reads one history once. Its attributes are complete when ``outcomes`` has ended."""
+
+    def __init__(self, journal: Journal, stream: str, situation: HistorySummary) -> None:
+        self._journal = journal
+        self._stream = stream
+        self._situation = situation
+        self.began: Began
+        """Known with the first outcome."""
+        self.attempts: dict[str, Attempts] = {}
+        self.compensations: dict[str, str] = {}
+        """Every step that ever had a compensation, with its name if it is still pending."""
+        self.dropped: dict[str, bytes] = {}
+        """The steps that a rewind has dropped, with the digests of their first arguments and request."""
+        self.dropped_ends: dict[str, bytes] = {}
+        """The ends of other runs among the dropped outcomes, by the name of the step."""
+        self.committed_after: int | None = None
+
+    async def outcomes(self) -> AsyncGenerator[StepOutcome]:
+        """Yields the outcomes that count, in order."""
+        situation = self._situation
+        after, data, count, rewinds = situation.began_at - 1, b"", 0, situation.rewinds
+        while after < situation.version:
+            limit = min(_PAGE_EVENTS, situation.version - after)
+            page = await self._journal.read_events(self._stream, after=after, limit=limit)
+            if not page.sequences or page.sequences[0] != after + 1:
+                # The run has begun anew or has ended since the situation was read.
+                raise JournalUnavailable(
+                    f"Event {after + 1} of run {self._stream} is gone. If retention has just removed it, try again. "
+                    "Otherwise run `actorkit journal verify`."
+                )
+            after = page.sequences[-1]
+            for kind, payload in zip(page.kinds, page.payloads, strict=True):
+                # A command that only sends or reminds leaves a record without an event.
+                event: Any = _codec.decode(*kind, payload) if kind[0] else None
+                self._note(event)
+                if isinstance(event, Rewound):
+                    rewinds = rewinds[1:]
+                elif isinstance(event, Told):
+                    data += event.outcomes
+                    if not event.count:
+                        continue
+                    for outcome in decode_outcomes(data):
+                        if rewinds and count >= min(rewinds):
+                            exact = b"" if outcome.request is None else outcome.request.exact
+                            self.dropped.setdefault(outcome.key, outcome.digest + exact)
+                            if outcome.name.endswith(" ends") and not outcome.digest and not outcome.refusal:
+                                self.dropped_ends[outcome.name] = outcome.reply
+                        else:
+                            count += 1
+                            yield outcome
+                    data = b""
+
+    def _note(self, event: object) -> None:
+        if isinstance(event, Told):
+            self.attempts.update((each.step, each) for each in event.attempts)
+            self.compensations.update(event.compensations)
+        elif isinstance(event, Began):
+            self.began = event
+        elif isinstance(event, Committed):
+            self.committed_after = event.after
+        elif isinstance(event, Rewound):
+            self.attempts.clear()
+
+
+def prepare(
+    workflow: Workflow[Any, Any], pid: PersistenceId, rules: int, began: Began, is_replaying: Callable[[], bool]
+) -> tuple[FunctionExecution, Coroutine[Any, Any, Any]]:
+    """Returns a new execution, and the call of the workflow function that it is to run. Raises ``NonDeterminismError``."""
+    if began.version > workflow.version:
+        raise NonDeterminismError(
+            f"The run has version {began.version}, and this node has version {workflow.version} of {workflow.name}. "
+            "It waits for a node with the newer code."
+        )
+    trace = trace_of_run(str(pid), began.cause)
+    execution = FunctionExecution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
+    execution.function = workflow.function
+    try:
+        run = Run(execution, pid.id, began.version, began.seed)
+        return execution, workflow.body(run, began.arguments, began.sent_digest)
+    except TypeError as error:
+        raise NonDeterminismError(
+            f"The run cannot continue, because its arguments do not fit the code: {error}"
+        ) from error
+
+
+async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution]) -> None:
+    """Gives an execution the whole history, unless it is closed meanwhile. Raises ``NonDeterminismError``.
+
+    ``start`` makes and runs the execution; its second argument says that the run was cancelled before it began.
+    """
+    outcomes = reader.outcomes()
+    try:
+        outcome = await anext(outcomes, None)
+        never_began = outcome is not None and outcome.is_cancel and not outcome.number
+        execution = start(reader.began, never_began)
+        if never_began:
+            outcome = await anext(outcomes, None)
+        while outcome is not None and not execution.is_closed:
+            if execution.ending is not None and not outcome.is_rewind:
+                raise execution.mismatch(f"the code has returned, but the history has an outcome of {outcome.key}")
+            following = await anext(outcomes, None)
+            if execution.is_closed:
+                return
+            is_overtaken = following is not None and following.number == OVERTAKING and following.is_cancel
+            execution.tell(outcome, runs=not is_overtaken)
+            if execution.told % _TOLD_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            outcome = following
+    finally:
+        await outcomes.aclose()

@@ -1,0 +1,274 @@
+"""`Run`, the workflow function's deterministic access to time, randomness, entities and signals."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from hashlib import blake2b
+from random import Random
+from reprlib import Repr
+from typing import Any, Final, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
+
+import msgspec
+
+from actorkit.errors import DeclarationError
+from actorkit.ids import PersistenceId
+from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.values import canonical
+from actorkit.serialization.varying_defaults import earlier_defaults
+from actorkit.workflow.captures import Captures, callers
+from actorkit.workflow.closures import closure_call, guarded, result_encoding
+from actorkit.workflow.deterministic_loop import body_loop
+from actorkit.workflow.execution import Again, FunctionExecution, current_execution
+from actorkit.workflow.parts import checked_channel, encode_part
+from actorkit.workflow.scope import publisher
+from actorkit.workflow.work import Wait
+
+__all__ = ["Run", "current_run", "digest_of", "in_workflow"]
+
+A = TypeVar("A")
+P = ParamSpec("P")
+S = TypeVar("S")
+T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
+
+_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SHORT: Final = Repr()
+_SHORT.maxstring = _SHORT.maxother = 100
+_shown: Final = _SHORT.repr
+
+
+class Undo(Protocol[T_contra]):
+    """A method or ``@step`` function that takes the result of a step and compensates it."""
+
+    def __call__(self, result: T_contra, /) -> Coroutine[Any, Any, object]: ...
+
+
+class Beginner(Protocol[P]):
+    """A workflow."""
+
+    def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+
+
+class Run:
+    """The first argument of a workflow function.
+
+    After a crash or a passivation, the function is replayed from the run's history, so it must be deterministic. Take
+    time, ids and randomness from this object. Put all side effects in steps: calls to entities, and functions marked
+    with `@step`. An entity command that is a step takes effect once. `asyncio.sleep`, `asyncio.timeout` and
+    `asyncio.gather` work as usual, and survive restarts.
+    """
+
+    __slots__ = ("_execution", "_random", "_seed", "id", "version")
+
+    def __init__(self, execution: FunctionExecution, id: str, version: int, seed: int) -> None:
+        self.id: Final = id
+        """The id of the run."""
+        self.version: Final = version
+        """The `@workflow(version=...)` with which the run started. Branch on it where the code has changed."""
+        self._execution = execution
+        self._seed = seed
+        self._random: Random | None = None
+        execution.handle, execution.seed = self, seed
+
+    @property
+    def now(self) -> datetime:
+        """The time of the run's latest recorded outcome, in UTC. It is the same on replay."""
+        self._execution.look_at_clock()
+        return _EPOCH_UTC + timedelta(microseconds=self._execution.loop.now_us)
+
+    @property
+    def random(self) -> Random:
+        """A random number generator that gives the same numbers on replay. Do not use it for secrets.
+
+        Inside a step it gives other numbers, which differ in each attempt.
+        """
+        if body_loop() is not self._execution.loop:
+            # A replay does not repeat the step, so the function would get the step's numbers then.
+            return Random()  # noqa: S311 - as the docstring says
+        if self._random is None:
+            self._random = Random(self._seed)  # noqa: S311 - as the docstring says
+        return self._random
+
+    def new_id(self) -> str:
+        """Returns a new unique id of 32 lowercase hexadecimal digits. It is the same on replay and after a restore."""
+        return f"{self.random.getrandbits(128):032x}"
+
+    @overload
+    def get(self, cls: type[A], id: str) -> A: ...
+    @overload
+    def get(self, cls: Addressed[S], id: str) -> S: ...
+    def get(self, cls: Any, id: str) -> Any:
+        """Returns a reference to an entity or to another run. Each call through it is a step of this run.
+
+        Args:
+            cls: An entity class, or a function marked with `@workflow`.
+            id: The id of the entity or run.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
+        """
+        if not isinstance(cls, type):
+            return cls.reference(self._execution, id)
+        entity_type = entity_type_of(cls)
+        pid = PersistenceId.checked(entity_type.name, id)
+        return EntityReference(self._execution, pid, entity_type.handlers)
+
+    def do(
+        self, call: Coroutine[Any, Any, T], *, undo: Coroutine[Any, Any, object] | Undo[T]
+    ) -> Coroutine[Any, Any, T]:
+        """Runs a step that is compensated if the run fails: `await run.do(pool.reserve(3), undo=pool.release)`.
+
+        Compensations run last, newest first. A rejected compensation does not stop the others. If the workflow stopped
+        waiting for the step and never got its result, the step is compensated even when the run succeeds.
+
+        Args:
+            call: The step: a call to an entity, a `@step` function or another run.
+            undo: The compensation: a call, or a method or `@step` function that takes the step's result. If `call`
+                awaits another run, `undo` gets that run's result, and does not run if that run was rejected or
+                cancelled.
+
+        Returns:
+            A coroutine for the step's result.
+        """
+        return self._execution.do(call, undo)
+
+    async def step(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[T]],
+        *,
+        returns: object = Any,
+        about: object = None,
+        attempts: int | None = None,
+        timeout_s: float | None = None,
+    ) -> T:
+        """Runs a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
+
+        This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
+
+        Without `about`, a replay compares the data that the closure captures from the workflow function. The run is
+        held if a value was replaced, or if steps of this name have changed places. Timestamps, UUIDs, global variables
+        and objects such as clients may differ.
+
+        Args:
+            name: Identifies the step in the history. It may be used many times.
+            function: Called for each attempt, with the caller's context variables. If it changes the workflow
+                function's variables, the run is held, because a replay does not call it.
+            returns: The type of the result. The default allows `None`, numbers, text, bytes, and lists and dicts of
+                these.
+            about: A value that is compared on replay in place of the captured data. If it differs, the run is held.
+            attempts: As for `@step`.
+            timeout_s: As for `@step`.
+
+        Returns:
+            The stored result.
+
+        Raises:
+            Rejected: The function raised it.
+            StepFailed: The last attempt failed.
+        """
+        execution = self._execution
+        captures = Captures(execution.memory, function, callers())
+        # Runs that an earlier release began go on as they would have there.
+        if captures.variables and execution.rules > 2:
+            function = partial(guarded, execution, function, captures.variables)
+        work = closure_call(name, function, attempts, timeout_s)
+        step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+        if about is None:
+            step.request = captures.request()
+        else:
+            step.earlier_digests = partial(_earlier_digests, about)
+        return cast("T", await step.future)
+
+    async def wait(self, signal: type[T], *, about: object = None) -> T:
+        """Waits for a signal that was or will be sent with `RunReference.signal`.
+
+        There is no time limit unless you use `asyncio.timeout`. A wait that is cancelled or times out consumes no
+        signal.
+
+        Args:
+            signal: The type of the signal.
+            about: The subject of the decision. Only a signal sent with an equal `about` counts. The run's `status()`
+                shows it.
+
+        Returns:
+            The signal's value.
+        """
+        name = f"signal {signal.__name__}"
+        wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
+        reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
+        step = self._execution.begin_step(name, wait.about, wait, reply)
+        step.earlier_digests = partial(_earlier_digests, about)
+        return cast("T", await step.future)
+
+    def publish(self, part: object, *, channel: str = "") -> None:
+        """Streams a chunk of output to the readers of `RunReference.parts`. In a step it is `actorkit.publish`.
+
+        Args:
+            part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
+            channel: The name of the channel. Readers select it with `parts(channel=...)`.
+
+        Raises:
+            TypeError: The value has another type or is too large.
+            ValueError: The channel name is invalid.
+        """
+        # A replay counts the function's parts, so those of a step must not be among them.
+        say = publisher.get(self._execution.on_said)
+        say(encode_part(part), checked_channel(channel))
+
+    def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+        """Restarts the run under the same id with an empty history: `run.again(watch, since=run.now)`.
+
+        Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
+        and unconsumed signals carry over. This method does not return.
+
+        Args:
+            workflow: The workflow that is running.
+            *args: The new arguments.
+            **kwargs: The new keyword arguments.
+        """
+        self._execution.check_place("run.again()")
+        raise Again(workflow.beginning(*args, **kwargs))
+
+    def commit(self) -> None:
+        """Marks the point of no return. Completed steps will not be compensated, and the run can no longer be
+        cancelled.
+
+        Later steps must not be rejected: an uncaught rejection after this point holds the run.
+        """
+        self._execution.check_place("run.commit()")
+        self._execution.commit()
+
+
+def current_run() -> Run:
+    """Returns the run whose workflow function is executing, for helpers that are not given it as an argument.
+
+    Raises ``RuntimeError`` anywhere else, also in a step.
+    """
+    execution = current_execution()
+    if execution is None or not isinstance(execution.handle, Run):
+        raise RuntimeError("current_run() was called outside of a workflow function, or in one of its steps.")
+    return execution.handle
+
+
+def in_workflow() -> bool:
+    """Returns True in a workflow function and in its tasks, where ``current_run()`` works. It is False in a step."""
+    return current_execution() is not None
+
+
+def _earlier_digests(value: object) -> Iterator[bytes]:
+    return (digest_of(value, defaults) for defaults in earlier_defaults(value))
+
+
+def digest_of(value: object, defaults: Mapping[int, Any] | None = None) -> bytes:
+    """A digest that differs for unequal values. Raises ``DeclarationError`` if the value cannot be serialized."""
+    try:
+        return blake2b(msgspec.msgpack.encode(canonical(value, defaults)), digest_size=16).digest()
+    except RecursionError:
+        raise DeclarationError("The value of about= is nested too deeply, or contains itself. Flatten it.") from None
+    except (TypeError, ValueError, OverflowError) as error:
+        raise DeclarationError(f"The value of about=, {repr(value)[:100]}, cannot be serialized: {error}") from error

@@ -1,0 +1,547 @@
+"""Dispatcher: executes the steps of one run, retries them, and stops those that the run has abandoned."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final, cast
+
+import structlog
+
+from actorkit._util.backoff import backoff_s
+from actorkit._util.stalls import stall_watch
+from actorkit.errors import HoldRun, IdempotencyKeyReused, Rejected, StepFailed
+from actorkit.persistence.calls import Call
+from actorkit.workflow.attempts import run_attempt
+from actorkit.workflow.deterministic_loop import DeterministicLoop
+from actorkit.workflow.entity import Activity
+from actorkit.workflow.failures import KEEPS_INTERRUPTING, permanent_cause
+from actorkit.workflow.jobs import Job
+from actorkit.workflow.outcomes import StepOutcome, encode_checked_rejection, rejection_as_stored
+from actorkit.workflow.parts import Channels, TooManyParts
+from actorkit.workflow.progress_saver import UNSAVED_MAX, ProgressSaver
+from actorkit.workflow.quarantine import Standing
+from actorkit.workflow.services import RunServices, Slots
+from actorkit.workflow.state import Attempts
+from actorkit.workflow.texts import error_text, storable
+from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait
+
+__all__ = ["StepDispatcher"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+_UNSTORED_MAX: Final = 128
+"""Outcomes that are not stored, on their way or not: beyond that no step begins."""
+_SHOWN_FAILURES: Final = 3
+"""From this many failures on, a step is logged and shown in the table of runs."""
+_RECORDED_FAILURES: Final = 100
+"""Of a step without a limit of attempts, the history has this many failures, and then every hundredth."""
+_SUSPECT_ROUNDS: Final = 2
+"""A step is a suspect for this many interruptions before it is held."""
+_ABANDONED: Final = rejection_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
+
+
+class StepDispatcher:
+    """The steps of one run that have no outcome, other than waits for signals. Implements ``RunSteps``."""
+
+    def __init__(
+        self, services: RunServices, stream: str, fence: tuple[int, int], saver: ProgressSaver, channels: Channels
+    ) -> None:
+        self._services = services
+        self._stream = stream
+        self._fence = fence
+        self._saver = saver
+        self._channels = channels
+        self.changed: Callable[[], None] = _nothing
+        """Called when there is a new outcome, something to save or a reason to hold the run, or the shard is lost."""
+        self.outcomes: deque[StepOutcome] = deque()
+        """Outcomes that the function has not been told."""
+        self.why_held = ""
+        self.surely_new = 0
+        """Steps that are asked for after this many outcomes have surely not begun before."""
+        self.children: dict[Step[Any], str] = {}
+        """The steps that do nothing but wait for another run, with its stream."""
+        self._jobs: dict[Step[Any], Job] = {}
+        self._relays: set[Job] = set()
+        self._notable: dict[Job, None] = {}
+        """Jobs that have failed, or that go on although they are abandoned."""
+        self._gated: deque[Job] = deque()
+        """Jobs that rest on what is not stored yet, in the order in which that is stored."""
+        self._dropped: dict[str, bytes] = {}
+        self._is_halted = False
+        self._resumed_at = -1
+        """After a possible crash, the number of stored outcomes. A step that rests on no more may have begun."""
+        self._parked: list[Job] = []
+        """Jobs that do not start because the shard is to leave."""
+        self._has_results = False
+        self.running = 0
+        self.flushes = 0
+        services.grace.runs.setdefault(fence[0], {})[self] = None
+
+    @property
+    def is_busy(self) -> bool:
+        """True if there is more to do than to wait for other runs."""
+        return len(self._jobs) > len(self.children)
+
+    @property
+    def only_follows(self) -> bool:
+        """True if there are steps, and all of them wait for other runs or relay their parts."""
+        return 0 < len(self._jobs) == len(self.children) + len(self._relays)
+
+    @property
+    def has_gated(self) -> bool:
+        return bool(self._gated)
+
+    @property
+    def is_lost(self) -> bool:
+        """True if another node may have continued the run, or is about to."""
+        shard = self._services.region.shards[self._fence[0]]
+        return not shard.epoch or shard.draining or shard.tenure != self._fence[1]
+
+    def activity(self) -> Activity | None:
+        """Describes the step that matters most to an operator; ``None`` if there is no step."""
+        job = next(iter(self._notable or self._jobs.values()), None)
+        if job is None:
+            return None
+        step, why = job.step, ""
+        if step.is_abandoned and step.is_needed:
+            why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
+        elif step.is_abandoned:
+            why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
+        return Activity(storable(step.label), job.attempt, job.error, why, failures=job.failed)
+
+    # ------------------------------------------------------------------------------------------- asked by the drive
+
+    def resume(
+        self, steps: Iterable[Step[Any]], told: int, attempts: dict[str, Attempts], dropped: dict[str, bytes]
+    ) -> None:
+        """Takes the steps that are open after a replay."""
+        self._dropped = dropped
+        self.surely_new = told + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
+        after_crash = self._services.seen_alive.pop(self._stream, None) != self._fence[1]
+        self._resumed_at = told if after_crash else -1
+        for job in self._add(steps, is_replayed=True):
+            job.resume(attempts.get(job.step.key), after_crash=after_crash)
+            if job.failed:
+                self._notable[job] = None
+
+    def add(self, steps: Iterable[Step[Any]]) -> None:
+        """Takes steps that the function has just asked for. ``begin`` starts them."""
+        for job in self._add(steps, is_replayed=False):
+            if job.step.rests_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
+                job.resume(None, after_crash=True)
+
+    def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[Job]:
+        for step in steps:
+            if not isinstance(step.work, Wait):
+                job = self._jobs[step] = Job(step, is_replayed=is_replayed)
+                self._gated.append(job)
+                yield job
+
+    def begin(self, told: int) -> None:
+        """Starts the steps that depend on no outcome that could still be lost."""
+        saver, gated = self._saver, self._gated
+        while gated:
+            job = gated[0]
+            step = job.step
+            if not job.is_stopped and (
+                told - saver.stored > _UNSTORED_MAX
+                or step.rests_on > saver.stored
+                or (step.committed and not saver.commit_is_stored)
+            ):
+                return
+            gated.popleft()
+            self._start(job)
+
+    def abandon(self, step: Step[Any]) -> None:
+        """Stops a step that the function does not wait for any more, unless a cleanup needs its outcome."""
+        job = self._jobs.get(step)
+        if job is None:
+            return
+        if step.is_needed:
+            self._notable[job] = None
+        else:
+            self._stop(job)
+
+    def stop_all(self) -> bool:
+        """Stops all steps; the function has ended. True: none is running any more."""
+        for job in list(self._jobs.values()):
+            self._stop(job)
+        return not self._jobs
+
+    def halt(self) -> None:
+        """Starts nothing any more; the run is held. That does not count against the attempts of its steps."""
+        self._is_halted = True
+        for job in self._jobs.values():
+            if job.limit is not None or job.is_recorded:
+                self._saver.add_attempts(job.record(running=False))
+
+    def close(self, *, cancel: bool) -> None:
+        """Forgets all steps. ``cancel``: running functions are cancelled, since they may start again elsewhere."""
+        self._is_halted, self.changed = True, _nothing
+        self._services.grace.runs[self._fence[0]].pop(self, None)
+        if self.running:
+            self._services.note_alive(self._stream, self._fence[1])
+        jobs, self._jobs = self._jobs, {}
+        for job in jobs.values():
+            job.is_stopped = True
+        for job in jobs.values():
+            if job.timer is not None:
+                job.timer.cancel()
+            if job.task is None:
+                self._release(job)
+            elif cancel:
+                job.cancel()
+            elif job.current is not None:
+                job.current.is_cancelled = True
+        for held in (self._gated, self._notable, self._relays, self._parked, self.children):
+            held.clear()
+
+    # ------------------------------------------------------------------------------------ asked when the shard leaves
+
+    def flush(self) -> None:
+        if self._has_results:
+            self._has_results = False
+            self.flushes += 1
+            self._saver.flush(self._flushed)
+            self._services.loop.call_soon(self.changed)
+
+    def _flushed(self) -> None:
+        self.flushes -= 1
+
+    def interrupt(self) -> list[str]:
+        jobs = [job for job in self._jobs.values() if job.slots is not None and not job.is_stopped]
+        jobs = [job for job in jobs if job.task is None or job.cancel()]
+        for job in jobs:
+            job.is_interrupted = True
+            if job.is_recorded and job.limit is None:
+                self._saver.add_attempts(job.record(running=False))
+                self._has_results = True
+        self.flush()
+        return [f"{self._stream} {job.step.key}" for job in jobs]
+
+    def unpark(self) -> None:
+        parked, self._parked = self._parked, []
+        for job in parked:
+            self._start_again(job)
+
+    # -------------------------------------------------------------------------------------------------- all attempts
+
+    def _start(self, job: Job) -> None:
+        job.timer = None
+        work = job.step.work
+        if job.is_stopped or self._is_halted or self.why_held:
+            return
+        if job.limit is not None and job.spent >= job.limit:
+            self._give_up(job)
+            return
+        job.attempt = job.spent + 1
+        if isinstance(work, Call):
+            self._call(job, work)
+        elif isinstance(work, ChildWait):
+            if not work.has_ended and not job.is_replayed:
+                self.children[job.step] = str(work.pid)
+            self._begin_task(job)
+        elif isinstance(work, Relay):
+            # It takes no slot, or relays could take all of them from the steps that they wait for.
+            self._relays.add(job)
+            self._begin_task(job)
+        elif job.interrupted > 1:
+            self._start_suspect(job)
+        else:
+            self._request_slot(job)
+
+    def _start_again(self, job: Job) -> None:
+        self._start(job)
+        self.changed()
+
+    def _failed(self, job: Job, raised: BaseException) -> None:
+        """Retries a step later, unless that is useless: a technical failure is no outcome."""
+        cause = permanent_cause(raised)
+        error = error_text(cause or raised)
+        if cause is not None and (job.limit is None or isinstance(cause, HoldRun)):
+            self._hold(job, f"{job.step.key} has failed with an error that no retry can cure. {error}", error)
+            return
+        job.failed, job.error = job.failed + 1, error
+        job.is_recorded |= job.limit is not None
+        self._notable[job] = None
+        if job.limit is not None and (job.spent >= job.limit or cause is not None):
+            self._give_up(job)
+            return
+        self._channels.ended(job.step.key, again=True)
+        if job.is_recorded or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
+            self._saver.add_attempts(job.record(running=False))
+        if job.is_recorded or job.failed >= _SHOWN_FAILURES:
+            self._saver.is_wanted = True
+        if job.failed >= _SHOWN_FAILURES:
+            _log.warning("workflow.step_retried", run=self._stream, step=job.step.key, tries=job.failed, why=error)
+        if job.limit is None and (watch := stall_watch(self._services.loop)) is not None:
+            has_timer = cast("DeterministicLoop", job.step.future.get_loop()).next_timer_us is not None
+            watch.failed(f"step {job.step.key} of run {self._stream}", job.failed, error, has_deadline=has_timer)
+        settings = self._services.settings
+        delay_s = backoff_s(job.failed, settings.retry_first_s, settings.retry_max_s)
+        job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
+
+    def _give_up(self, job: Job) -> None:
+        why = f"{job.step.name} has failed {job.failed} times, most recently with {job.error}"
+        if job.interrupted > 1:
+            failures = f", and has failed {job.failed} times, most recently with {job.error}" if job.failed else ""
+            why = (
+                f"{job.step.name} was interrupted {job.interrupted} times, for example by a crash of its "
+                f"process{failures}"
+            )
+        _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
+        self._finish(job, refusal=rejection_as_stored(StepFailed(storable(why))))
+
+    def _stop(self, job: Job) -> None:
+        if job.is_stopped:
+            return
+        job.is_stopped = True
+        if job.task is None:
+            self._finish(job, refusal=_ABANDONED)
+        else:
+            # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
+            self._channels.ended(job.step.key, again=False)
+            self.children.pop(job.step, None)
+            job.cancel()
+
+    def _finish(self, job: Job, reply: bytes = b"", refusal: bytes = b"") -> None:
+        step = job.step
+        job.is_stopped = True
+        if job.timer is not None:
+            job.timer.cancel()
+        self._release(job)
+        del self._jobs[step]
+        self._relays.discard(job)
+        self._notable.pop(job, None)
+        self.children.pop(step, None)
+        self._channels.ended(step.key, again=False)
+        now_us = self._services.clock.wall_us()
+        took_us = None
+        if job.began_s is not None and refusal is not _ABANDONED:
+            took_us = int((self._services.loop.time() - job.began_s) * 1e6)
+        shown = took_us, job.failed, step.compensates
+        self.outcomes.append(
+            StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal, step.request, *shown)
+        )
+
+    def _hold(self, job: Job, why: str, error: str) -> None:
+        job.error = error
+        self._notable = {job: None}
+        self._channels.ended(job.step.key, again=True)
+        self.why_held = self.why_held or why
+
+    def _key_of(self, step: Step[Any]) -> str:
+        """The same for all attempts of the step, and for no other step of any run."""
+        scope = self._saver.key_scopes[isinstance(step.work, FunctionCall)]
+        named = f"{self._stream}\n{scope}\n{step.name}\n{step.number}"
+        if step.key in self._dropped:
+            first, asked = self._dropped[step.key], step.digest + (step.request.exact if step.request else b"")
+            if first != asked and not step.has_digest(first):
+                # After a rewind, a step with other arguments is another step.
+                named += f"\n{asked.hex()}"
+        return blake2b(named.encode(), digest_size=16).hexdigest()
+
+    # ------------------------------------------------------------------------------------------------ calls of entities
+
+    def _call(self, job: Job, asked: Call[Any]) -> None:
+        """Calls an entity. It acts once: its answer is stored there under the step's key."""
+        services, step = self._services, job.step
+        if self.is_lost or not services.region.shards[self._fence[0]].lease_is_valid():
+            # Another node may execute the run by now.
+            job.timer = services.loop.call_later(services.settings.retry_first_s, self._start_again, job)
+            return
+        is_command = step.is_command
+        key = self._key_of(step) if is_command and not step.is_idempotent else None
+        deadline_s = asked.deadline_s or services.settings.call_deadline_s
+        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s, step.trace)
+        if is_command:
+            call.fence = self._fence
+            if key is not None and (job.failed or self._dropped or step.asked_at < self.surely_new):
+                call.attempt = 2
+        job.began_s = services.loop.time()
+        services.region.begin(call).add_done_callback(partial(self._answered, job))
+
+    def _answered(self, job: Job, answer: asyncio.Future[Any]) -> None:
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        if job.is_stopped:
+            return
+        if error is None:
+            self._finish(job, job.step.reply.encode(answer.result()))
+        elif isinstance(error, IdempotencyKeyReused):
+            why = f"Non-determinism: {job.step.key} is called with other arguments than before. {error}"
+            self._hold(job, why, error_text(error))
+        elif isinstance(error, Rejected):
+            self._finish(job, refusal=rejection_as_stored(error))
+        else:
+            self._failed(job, error)
+        self.changed()
+
+    # ------------------------------------------------------------------------------------ functions and waits for runs
+
+    def _start_suspect(self, job: Job) -> None:
+        """Starts a step that has been interrupted more than once, or holds the run if the step is the cause."""
+        step, most = job.step, self._services.settings.interruptions_max
+        if job.limit is None and job.has_crashed_alone and job.interrupted >= most:
+            # A retry of the run allows one more attempt.
+            job.interrupted = most - 1
+            why = (
+                f"{KEEPS_INTERRUPTING}: {step.key} was running at each of several crashes or stalls "
+                f"(WorkflowSettings.interruptions_max is {most}). It may run out of memory, end the process, block the "
+                "event loop or hold the GIL. Fix it, for example by using a subprocess, and then retry the run."
+            )
+            self._hold(job, why, job.error)
+            self._services.loop.call_soon(self.changed)
+            return
+        if job.has_crashed_alone:
+            _log.warning("workflow.step_interrupted", run=self._stream, step=step.key, times=job.interrupted)
+        job.has_crashed_alone = False
+        suspicion = job.interrupted - max(most - _SUSPECT_ROUNDS, 2)
+        if suspicion < 0:
+            self._request_slot(job)
+        else:
+            self._services.quarantine.enter(job, suspicion, partial(self._stands, job))
+
+    def _stands(self, job: Job, standing: Standing) -> None:
+        starts, job.standing = job.standing is None, standing
+        if starts:
+            self._request_slot(job)
+        elif job.slots is not None and not (job.is_stopped or job.is_interrupted or self._is_halted):
+            self._saver.add_attempts(job.record(running=True))
+            self._saver.is_wanted = True
+            self._services.loop.call_soon(self.changed)
+
+    def _request_slot(self, job: Job) -> None:
+        assert isinstance(job.step.work, FunctionCall)
+        slots = self._services.slots[job.step.work.slot]
+        slots.request(partial(self._take_slot, job, slots))
+
+    def _take_slot(self, job: Job, slots: Slots) -> bool:
+        if job.is_stopped or self._is_halted:
+            return False
+        if self._fence[0] in self._services.grace.leaving:
+            self._release(job)
+            self._parked.append(job)
+            return False
+        job.slots = slots
+        self.running += 1
+        if job.is_recorded:
+            self._saver.add_attempts(job.record(running=True), partial(self._begin_task, job))
+            self._services.loop.call_soon(self.changed)
+        else:
+            self._begin_task(job)
+        return True
+
+    def _release(self, job: Job) -> None:
+        if job.interrupted:
+            job.standing = None
+            self._services.quarantine.leave(job)
+        slots, job.slots = job.slots, None
+        if slots is not None:
+            self.running -= 1
+            slots.release()
+
+    def _begin_task(self, job: Job) -> None:
+        if job.is_interrupted:
+            job.is_interrupted = False
+            self._release(job)
+            self._start(job)
+        elif not job.is_stopped and not self._is_halted:
+            job.reply = None
+            # A wait for another run takes no slot. It goes on across drives and retries, and begins only once.
+            if job.slots is not None or not (job.is_replayed or job.failed):
+                job.began_s = self._services.loop.time()
+            job.task = self._services.begin_task(self._attempt(job))
+            # A callback sees every end, also a cancellation before the task's first turn.
+            job.task.add_done_callback(partial(self._attempted, job))
+
+    async def _attempt(self, job: Job) -> None:
+        work = job.step.work
+        if job.is_stopped or self.is_lost:
+            return
+        try:
+            if isinstance(work, FunctionCall):
+                key = partial(self._key_of, job.step)
+                job.reply = (await run_attempt(self._services, self._stream, self._channels, job, work, key),)
+            elif isinstance(work, Relay):
+                await self._relay(job, work)
+                job.reply = (None,)
+            else:
+                assert isinstance(work, ChildWait)
+                job.reply = (await self._follow(job, work),)
+        except (KeyboardInterrupt, SystemExit, GeneratorExit) as error:
+            job.reply = error
+            raise
+        except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
+            job.reply = error
+
+    async def _relay(self, job: Job, work: Relay) -> None:
+        try:
+            tail, source = self._channels.tail(work.into), job.step.key
+            async for first, parts in self._services.ends.pages(work.pid, 0, work.channel):
+                tail.take_back(source, first)
+                for part in parts:
+                    tail.publish(source, part)
+        except TooManyParts as error:
+            raise StepFailed(f"the parts of {work.pid} cannot be relayed: {error}") from error
+
+    async def _follow(self, job: Job, work: ChildWait) -> tuple[bytes, bytes]:
+        ends = self._services.ends
+        if job.step not in self.children:
+            # Only a run that knows that its child has not ended may leave memory: the end wakes it at once.
+            ending = await ends.ask(work.pid)
+            if ending is not None:
+                return ending
+            self.children[job.step] = str(work.pid)
+            self._services.loop.call_soon(self.changed)
+        return await ends.follow(work.pid, has_ended=False, through_replacement=True)
+
+    def _attempted(self, job: Job, _: asyncio.Task[None]) -> None:
+        reply, job.reply, job.task = job.reply, None, None
+        is_interrupted, job.is_interrupted = job.is_interrupted, False
+        if job.current is not None:
+            # A thread that the attempt has left behind can stop now.
+            job.current.is_cancelled, job.current, self._has_results = True, None, True
+        self._release(job)
+        if job.step not in self._jobs:
+            return
+        self.children.pop(job.step, None)
+        if isinstance(reply, tuple | Rejected) and not is_interrupted:
+            self._store(job, reply)
+        elif job.is_stopped:
+            self._finish(job, refusal=_ABANDONED)
+        elif is_interrupted:
+            self._channels.ended(job.step.key, again=True)
+            self._start(job)
+        elif not self._is_halted and not self.is_lost:
+            if isinstance(reply, SystemExit):
+                # The step is ending the process. Its attempt stays stored as running, as after any other crash.
+                job.timer = self._services.loop.call_later(self._services.settings.retry_max_s, self._start_again, job)
+                return
+            self._failed(job, reply if isinstance(reply, BaseException) else asyncio.CancelledError())
+        if self._fence[0] in self._services.grace.leaving:
+            self.flush()
+        self.changed()
+
+    def _store(self, job: Job, reply: tuple[object] | Rejected) -> None:
+        step = job.step
+        try:
+            if isinstance(reply, Rejected):
+                stored = b"", encode_checked_rejection(reply)
+            else:
+                stored = step.reply.store(reply[0], f"the result of {step.name}")[0], b""
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            if not job.is_stopped:
+                # The step has had its effect. Another attempt would repeat that, and fail in the same way.
+                what = "rejection" if isinstance(reply, Rejected) else "result"
+                self._hold(job, f"The {what} of {step.key} cannot be stored: {error}", error_text(error))
+                return
+            stored = b"", _ABANDONED
+        self._finish(job, *stored)
+
+
+def _nothing() -> None:
+    pass
