@@ -14,15 +14,7 @@ import uvloop
 from actorkit import logs
 from actorkit._util.clock import SystemClock
 from actorkit.actor import Actor, ActorRuntime
-from actorkit.testing.simulation.loop import SimulatedLoop
-
-
-class VirtualLoop(SimulatedLoop):
-    """Waiting costs nothing; waiting for ever, and exceptions that nobody handles, fail the test."""
-
-    def close(self) -> None:
-        super().close()
-        assert not self.unhandled, f"exceptions that nobody handled: {self.unhandled}"
+from tests.support.loops import VirtualLoop
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:

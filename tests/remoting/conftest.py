@@ -1,16 +1,4 @@
-"""Tests of remoting on virtual time; those with real sockets say so in their module."""
-
-from __future__ import annotations
-
-import asyncio
-from collections.abc import Callable, Mapping
-
-import pytest
-
 from actorkit.testing.simulation.loop import SimulatedLoop
+from tests.support.loops import virtual_time
 
-
-def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
-    if item.path.name.startswith("test_websocket"):
-        return {"asyncio": asyncio.new_event_loop}
-    return {"simulated": SimulatedLoop}
+pytest_asyncio_loop_factories = virtual_time(SimulatedLoop, except_in=("test_websocket*", "test_releases"))

@@ -1,0 +1,4 @@
+from tests.support.loops import virtual_time
+from tests.support.node_fixtures import fresh_accounts, nodes  # noqa: F401
+
+pytest_asyncio_loop_factories = virtual_time(except_in=("*sqlite*", "test_changed_commands", "test_inbox"))
