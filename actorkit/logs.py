@@ -4,6 +4,8 @@ Call `configure` to set up logging. If you configure structlog yourself, add `ad
 
 An entity handles one call at a time without awaiting, so the thread-local `here` identifies it. A plain actor may
 await, so its fields are in the context variable `current`.
+
+structlog is imported when it is first used, because it loads rich, which would slow down ``import actorkit``.
 """
 
 from __future__ import annotations
@@ -16,12 +18,14 @@ import threading
 from collections.abc import Mapping, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple, Protocol, TextIO, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TextIO, cast
 
-import structlog
-
+from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
 from actorkit._util.log_writer import LogWriter
 from actorkit._util.terminal import printable
+
+if TYPE_CHECKING:
+    from structlog.typing import ExcInfo
 
 __all__ = ["InProgress", "add_context", "configure", "current", "drain", "here", "logger"]
 
@@ -81,6 +85,8 @@ def configure(*, json: bool = False, level: int | str = logging.INFO, stream: Te
     Raises:
         ValueError: The level is unknown.
     """
+    import structlog
+
     threshold = logging.getLevelNamesMapping().get(level.upper()) if isinstance(level, str) else level
     if threshold is None:
         raise ValueError(f"{level!r} is not a log level. Use one of {', '.join(logging.getLevelNamesMapping())}.")
@@ -134,7 +140,9 @@ def _escape_controls(_logger: Any, _method: str, line: MutableMapping[str, Any])
     return escaped
 
 
-def _write_traceback(out: TextIO, exc_info: structlog.typing.ExcInfo) -> None:
+def _write_traceback(out: TextIO, exc_info: ExcInfo) -> None:
+    import structlog
+
     text = io.StringIO()
     structlog.dev.plain_traceback(text, exc_info)
     out.write(_indented(text.getvalue()))
@@ -195,4 +203,33 @@ def drain() -> None:
 
 def logger(**fields: str) -> Any:
     """Returns a structlog logger that is bound to `fields`. It follows later calls to `configure`."""
+    import structlog
+
     return structlog.get_logger(**fields)
+
+
+class _LazyLogger:
+    """Stands for a structlog logger, and imports structlog when the first line is logged."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, method: str) -> Any:
+        import structlog
+
+        return getattr(structlog.get_logger(self._name), method)
+
+
+def get_logger(name: str) -> Any:
+    """Return a logger like ``structlog.get_logger(name)``, for the modules that ``import actorkit`` loads."""
+    return _LazyLogger(name)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(
+        __name__,
+        {
+            "turn_fields": DeprecatedName("actorkit.logs:add_context", "0.2.0"),
+            "LogFields": RemovedName("0.1.1", "actors have no turns; use actorkit.logs.add_context for log fields"),
+        },
+    )

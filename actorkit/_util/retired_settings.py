@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from actorkit._compat.warning import deprecated
+from actorkit._util.deprecation import warn_deprecated
 
 __all__ = [
     "DowningSettings",
@@ -53,7 +53,9 @@ class _Retired(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for name, default in retired_defaults(type(self)).items():
             if getattr(self, name) != default:
-                deprecated(f"{type(self).__name__}.{name}", f"it is ignored; {_ADVICE[name]}")
+                warn_deprecated(
+                    f"{type(self).__name__}.{name}", since="0.2.0", advice=f"it is ignored; {_ADVICE[name]}"
+                )
 
 
 @cache

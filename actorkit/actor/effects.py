@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
-from actorkit._compat.warning import deprecated
+from actorkit._util.deprecation import warn_deprecated
 from actorkit.errors import Overloaded
 
 __all__ = ["tell_when_durable"]
@@ -22,7 +22,7 @@ def tell_when_durable(decision: Any, ref: Any, message: object, when_full: objec
     ``when_full`` is the reason of the dead letter that a full mailbox makes of the message.
     """
     advice = "it is lost in a crash; use self.send(...) to an entity, or tell the actor after the call has returned"
-    deprecated("A message from a handler to a plain actor", advice)
+    warn_deprecated("A message from a handler to a plain actor", since="0.2.0", advice=advice)
 
     def tell() -> None:
         try:

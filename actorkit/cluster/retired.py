@@ -1,0 +1,44 @@
+"""Values that only the deprecated names of this package use."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from actorkit._util.deprecation import DeprecatedName
+
+__all__ = ["DEPRECATED_EVENTS", "GONE_ADVICE", "MEMBERSHIP_ADVICE", "ROLES_LABEL", "FinalStatus", "Reachability"]
+
+ROLES_LABEL: Final = "roles"
+"""The label in which a node that was configured with ``ClusterNode(roles=...)`` lists its roles."""
+GONE_ADVICE: Final = "a member that is gone is simply missing from ActorSystem.members"
+MEMBERSHIP_ADVICE: Final = "the journal decides membership; use ActorSystem.members and ActorSystem.follow_members()"
+
+DEPRECATED_EVENTS: Final = {
+    name: DeprecatedName(f"actorkit._compat.cluster:{name}", "0.2.0", "use ActorSystem.follow_members()")
+    for name in (
+        *("ClusterEvent", "ClusterFormed", "Downed", "EventsDropped", "JoinRefused", "MajorityGained", "MajorityLost"),
+        *("MemberDown", "MemberJoined", "MemberLeaving", "MemberLeft", "MemberReachable", "MemberUnreachable"),
+        "MemberUp",
+    )
+}
+"""The classes of the events that ``ActorSystem.cluster_events()`` yields."""
+
+
+class Reachability(IntEnum):
+    """Deprecated: use ``Member.reachable``."""
+
+    REACHABLE = 0
+    SUSPECT = 1
+    UNREACHABLE = 2
+
+
+class FinalStatus(IntEnum):
+    """The last values of ``Status`` in 0.1.0. Only the members in ``MemberLeft`` and ``MemberDown`` have them."""
+
+    LEFT = 3
+    DOWN = 4
+
+    @property
+    def gone(self) -> bool:
+        return True
