@@ -1,14 +1,17 @@
 """Group commit: all entities of a process append through one writer.
 
 While one batch is being committed, the next one gathers, so that thousands of appends share one flush to disk (DeWitt
-et al., "Implementation techniques for main memory database systems", 1984). A batch starts with all that was submitted
-in the same turn of the loop. Where the journal stores what it was given in that order, a batch is followed by the next
-one before its answer has come: otherwise the store would have nothing to do until the loop has looked at that.
+et al., "Implementation techniques for main memory database systems", 1984). A batch starts with all appends that were
+submitted in the same turn of the event loop. A batch *lands* when the store has answered it. The writer then delivers
+each append's result to its *waiter*.
 
-A batch that gets no answer in time counts as uncertain, and its later answer is ignored. The next batch then goes
-ahead: what an overdue batch may still store is kept in order by the store itself, since each append names its shard's
-epoch and its stream's expected sequence. So a later append of the same stream succeeds if the overdue one was stored
-and conflicts if it was not; whoever needs to know raises the epoch and reads.
+A pipelined store commits batches in the order in which it receives them. The writer sends such a store a second batch
+before the first has landed. Otherwise the store would be idle until the event loop has handled the first answer.
+
+A batch that does not land in time is *overdue*. Its waiters get ``AppendUncertain``, its late answer is ignored, and
+the next batch goes ahead. This is safe because each append names its shard's epoch and its stream's expected sequence:
+a later append to the same stream succeeds if the overdue one was stored, and conflicts if it was not. A waiter that
+needs to know which happened raises the epoch, so that the overdue batch can store nothing more, and reads the stream.
 """
 
 from __future__ import annotations
@@ -16,52 +19,76 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, repeat
-from typing import TypeAlias
+from itertools import accumulate, groupby
+from typing import Any, TypeAlias, TypeVar, overload
 
 import msgspec
 import structlog
 
 from actorkit._util.histogram import Histogram
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, Overloaded
-from actorkit.journal.checks import append_bytes
 from actorkit.journal.protocols import Append, AppendResult, Journal
 from actorkit.journal.settings import WriterSettings
 
-__all__ = ["GroupCommit", "Settled"]
+__all__ = ["GroupCommit", "Landing", "OnResult"]
 
-Settled: TypeAlias = Callable[[AppendResult | JournalError], None]
-"""Called once with what became of an append, or with the error that hit its whole batch."""
+_W = TypeVar("_W")
+
+OnResult: TypeAlias = Callable[[AppendResult | JournalError], None]
+"""A waiter that is a function. It is called once, with the append's result or the error that failed the whole batch."""
+
+Landing: TypeAlias = Callable[[Iterator[tuple[_W, AppendResult | JournalError]]], None]
+"""A function that delivers results to many waiters in one loop. It must consume all pairs of waiter and result.
+
+If it raises, the writer logs the error and calls it again with the remaining pairs.
+"""
 
 _HALVED_FROM = 128
-"""The number of appends up to which a batch is not halved."""
+"""A batch of up to this many appends is never split into halves."""
 _IN_FLIGHT_MAX = 2
 _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """Appends that are committed together."""
+    """Appends that are committed together, with the waiter and the landing function of each."""
 
     appends: list[Append]
-    settled: list[Settled]
+    waiters: list[Any]
+    landings: list[Landing[Any]]
     size_bytes: int
     started_s: float = 0.0
     task: asyncio.Future[list[AppendResult]] | None = None
     timer: asyncio.TimerHandle | None = None
     has_begun: bool = False
-    """True if the journal has it, and stores it before all that it is given later."""
+    """True if the store has received the batch, and will commit it before any later batch."""
+
+
+def _call_each(pairs: Iterator[tuple[OnResult, AppendResult | JournalError]]) -> None:
+    for on_result, result in pairs:
+        on_result(result)
 
 
 class GroupCommit:
-    """The one writer of a process to one journal. All calls are made from the same asyncio loop.
+    """The writer of one process to one journal. Use it from one event loop only.
 
     ``batches``, ``appends`` and ``bytes`` count what was committed; ``commit_last_s`` is how long the last commit took.
+
+    Args:
+        journal: The store.
+        settings: The limits on batches and on the queue.
+        on_landed: Called with the appends of each batch that the store has answered, even a failed or overdue one.
     """
 
-    def __init__(self, journal: Journal, *, settings: WriterSettings = WriterSettings()) -> None:  # noqa: B008 - frozen
+    def __init__(
+        self,
+        journal: Journal,
+        *,
+        settings: WriterSettings = WriterSettings(),  # noqa: B008 - frozen
+        on_landed: Callable[[Sequence[Append]], None] = lambda appends: None,
+    ) -> None:
         self.batches = 0
         self.failed_batches = 0
         """The number of commits that failed or timed out."""
@@ -70,34 +97,35 @@ class GroupCommit:
         self.commit_last_s = 0.0
         self.commit_seconds = Histogram()
         self.landed_s = 0.0
-        """The loop's time at which the last commit ended."""
+        """The event loop's time at which the last successful commit ended."""
         self.has_room = settings.queue_max_appends > 0
-        """True if the next append, if it is as large as those that wait, will be taken."""
-        self.on_landed: Callable[[Sequence[Append]], None] = lambda appends: None
-        """Called for each batch that the store has answered, also if it failed or came too late."""
+        """True if the queue has room for one more append of the queue's average size."""
+        self.on_landed = on_landed
         self._journal = journal
+        self._is_pipelined = True
         self._settings = settings
         self._queue: list[Append] = []
-        self._queue_settled: list[Settled] = []
+        self._queue_waiters: list[Any] = []
+        self._queue_landings: list[Landing[Any]] = []
         self._queue_sizes: list[int] = []
         self._queue_bytes = 0
         self._start_scheduled = False
         self._in_flight: list[_Batch] = []
         """The batches that are being committed, in the order in which they were sent."""
         self._start_from = 1
-        """The number of queued appends at which the next batch starts; ``_NEVER``: one has to land first."""
+        """The number of queued appends at which the next batch starts, or ``_NEVER`` until a batch has landed."""
         self._last_appends = 0
-        """The number of appends in the last batch: their owners are about to send as many again."""
+        """The size of the previous batch. Once it lands, its callers are likely to submit as many appends again."""
         self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
         self._stopped: JournalError | None = None
         self._failed: JournalFailed | None = None
         self._idle: asyncio.Event | None = None
-        self._untold: tuple[list[Settled], list[AppendResult] | JournalError] | None = None
-        """A batch that has landed, whose owners are told in the next turn of the loop."""
+        self._deferred: tuple[_Batch, list[AppendResult] | JournalError] | None = None
+        """A batch that has landed, and whose results are delivered in the next turn of the event loop."""
 
     @property
     def failed(self) -> JournalFailed | None:
-        """The failure after which the process must end, once it has happened; every later submit raises it."""
+        """The store's fatal failure, if there was one. The process must then exit, and ``submit`` raises it."""
         return self._failed
 
     @property
@@ -106,28 +134,42 @@ class GroupCommit:
         return len(self._queue)
 
     def full(self) -> Overloaded:
-        """Returns the error for an append that finds no room in the queue."""
+        """Return the error for an append that finds no room in the queue."""
         what, settings = "the journal's write queue", self._settings
         if len(self._queue) >= settings.queue_max_appends:
             return Overloaded(what, limit=settings.queue_max_appends, setting="WriterSettings.queue_max_appends")
         return Overloaded(what, limit=settings.queue_max_bytes, setting="WriterSettings.queue_max_bytes")
 
-    def submit(self, append: Append, settled: Settled) -> None:
-        """Queues an append; ``settled`` is called exactly once, in a later turn of the loop.
+    @overload
+    def submit(self, append: Append, waiter: OnResult) -> None: ...
 
-        It gets the append's result, or the ``AppendUncertain``, ``JournalUnavailable`` or ``JournalFailed`` that hit
-        its batch. Within a stream the calls come in the order of submission. Never blocks. Raises ``Overloaded`` when
-        the queue is full, ``JournalUnavailable`` after ``close``, ``JournalFailed`` after that failure; then
-        ``settled`` is not called.
+    @overload
+    def submit(self, append: Append, waiter: _W, land: Landing[_W]) -> None: ...
+
+    def submit(self, append: Append, waiter: Any, land: Landing[Any] = _call_each) -> None:
+        """Queue an append without blocking. Its result is delivered exactly once, in a later turn of the event loop.
+
+        The result is the store's, or the ``AppendUncertain``, ``JournalUnavailable`` or ``JournalFailed`` that failed
+        the whole batch. The results of one stream are delivered in the order of submission.
+
+        Args:
+            append: The append.
+            waiter: A function to call with the result, or any object that ``land`` accepts.
+            land: Delivers the results of all consecutive appends in the batch that name this same function.
+
+        Raises:
+            Overloaded: The queue is full. After this error and the next, no result is delivered.
+            JournalError: The writer is closed (``JournalUnavailable``), or the store has failed (``JournalFailed``).
         """
         if self._stopped is not None:
             raise self._stopped.with_traceback(None)
-        own_bytes, settings = append_bytes(append), self._settings
+        own_bytes, settings = _size_bytes(append), self._settings
         queued, size_bytes = len(self._queue) + 1, self._queue_bytes + own_bytes
         if queued > settings.queue_max_appends or (size_bytes > settings.queue_max_bytes and queued > 1):
             raise self.full()
         self._queue.append(append)
-        self._queue_settled.append(settled)
+        self._queue_waiters.append(waiter)
+        self._queue_landings.append(land)
         self._queue_sizes.append(own_bytes)
         self._queue_bytes = size_bytes
         if queued == settings.queue_max_appends or 2 * size_bytes > settings.queue_max_bytes:
@@ -137,7 +179,7 @@ class GroupCommit:
             asyncio.get_running_loop().call_soon(self._start)
 
     async def close(self) -> None:
-        """Commits what is queued, for at most ``close_timeout_s``; what is left then is settled as given up."""
+        """Commit the queued appends. After ``close_timeout_s``, fail the ones that are left."""
         if self._stopped is None:
             self._stopped = JournalUnavailable("The journal's writer is closed, so the append was not stored.")
         if self._in_flight or self._queue:
@@ -152,13 +194,13 @@ class GroupCommit:
     # ------------------------------------------------------------------------------------------------------- batches
 
     def _start(self) -> None:
-        """Starts the batches whose time has come, and notes when that of the next one will."""
+        """Send as many batches as the store may have, and set the queue length that starts the next one."""
         self._start_scheduled = False
         in_flight, loop = self._in_flight, asyncio.get_running_loop()
         if not self._queue and not in_flight and self._idle is not None:
             self._idle.set()
         while len(in_flight) < _IN_FLIGHT_MAX and (not in_flight or in_flight[-1].has_begun):
-            # Not with the first few: a commit costs the same for one as for many.
+            # A second batch waits until it is half as large as the first: a small commit costs as much as a large one.
             self._start_from = (len(in_flight[-1].appends) + 1) // 2 if in_flight else 1
             if len(self._queue) < self._start_from:
                 return
@@ -169,30 +211,33 @@ class GroupCommit:
                     "Check the database."
                 )
                 self.failed_batches += 1
-                self._settle(batch.settled, JournalUnavailable(why))
+                self._deliver(batch, JournalUnavailable(why))
                 self._start_scheduled = True
                 loop.call_soon(self._start)
                 return
             batch.started_s = loop.time()
             batch.task = asyncio.ensure_future(self._journal.append(batch.appends))
-            batch.has_begun = not isinstance(batch.task, asyncio.Task)
+            # A pipelined store holds back the next batch by returning a coroutine, which has not begun to run.
+            batch.has_begun = self._is_pipelined and not isinstance(batch.task, asyncio.Task)
             batch.timer = loop.call_later(self._settings.append_timeout_s, self._timed_out, batch)
             in_flight.append(batch)
             batch.task.add_done_callback(partial(self._landed, batch))
         self._start_from = _NEVER
 
     def _take(self) -> _Batch:
+        """Remove the next batch from the queue."""
         settings = self._settings
         queued = len(self._queue)
-        # Not more than half of what is outstanding, the batch before this one included: while one half is committed,
-        # the loop answers the other half and handles the commands that follow. In one batch they would alternate.
+        # Take at most half of the outstanding appends, counting the previous batch. While the store commits one half,
+        # the event loop answers the other half and handles the next commands. With one batch, each would idle in turn.
         most = min(settings.batch_max_appends, max(_HALVED_FROM, (queued + self._last_appends + 1) // 2))
         sums = list(accumulate(self._queue_sizes[:most]))
         count = max(bisect_right(sums, settings.batch_max_bytes), 1)
-        while count < queued and _must_not_be_parted(self._queue[count - 1], self._queue[count]):
+        while count < queued and _must_commit_together(self._queue[count - 1], self._queue[count]):
             count += 1
-        batch = _Batch(self._queue[:count], self._queue_settled[:count], sum(self._queue_sizes[:count]))
-        del self._queue[:count], self._queue_settled[:count], self._queue_sizes[:count]
+        size_bytes = sum(self._queue_sizes[:count])
+        batch = _Batch(self._queue[:count], self._queue_waiters[:count], self._queue_landings[:count], size_bytes)
+        del self._queue[:count], self._queue_waiters[:count], self._queue_landings[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
         self._last_appends = count
         self._measure_room()
@@ -204,7 +249,7 @@ class GroupCommit:
         self.has_room = queued < settings.queue_max_appends and size_bytes <= settings.queue_max_bytes
 
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
-        """Takes the outcome of a batch, once the store has answered or the call was given up."""
+        """Handle the store's answer to a batch, or the cancellation of the call."""
         outcome = self._outcome(batch, task)
         self.on_landed(batch.appends)
         if batch not in self._in_flight:
@@ -227,15 +272,15 @@ class GroupCommit:
             self.bytes += batch.size_bytes
         else:
             self.failed_batches += 1
-        # The next commit runs beside the callbacks of this one; its answer comes in a later turn of the loop.
+        # Start the next commit first, so that the store works while this batch's results are delivered.
         self._start()
         if not self._in_flight or self._in_flight[-1].has_begun:
-            self._settle(batch.settled, outcome)
+            self._deliver(batch, outcome)
         else:
-            # The next batch's task has been made just now. It goes to the store first, and these are told afterwards.
-            self._tell()
-            self._untold = (batch.settled, outcome)
-            asyncio.get_running_loop().call_soon(self._tell)
+            # The next batch reaches the store only when its task runs, so give the task a turn before delivering.
+            self._deliver_deferred()
+            self._deferred = (batch, outcome)
+            asyncio.get_running_loop().call_soon(self._deliver_deferred)
 
     @staticmethod
     def _outcome(batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> list[AppendResult] | JournalError:
@@ -262,10 +307,8 @@ class GroupCommit:
         self._overdue.add(batch.task)
         _log.warning("journal.append_timed_out", appends=len(batch.appends), overdue=len(self._overdue))
         timeout_s = self._settings.append_timeout_s
-        # The store may keep the batch for as long as it likes, but not those who have waited for it.
-        settled, batch.settled = batch.settled, []
-        self._settle(
-            settled,
+        self._deliver(
+            batch,
             AppendUncertain(
                 f"The journal gave no answer within {timeout_s:g} s (WriterSettings.append_timeout_s). It is unknown "
                 "whether the append is stored."
@@ -273,33 +316,42 @@ class GroupCommit:
         )
         self._start()
 
-    def _tell(self) -> None:
-        untold, self._untold = self._untold, None
-        if untold is not None:
-            self._settle(*untold)
+    def _deliver_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, None
+        if deferred is not None:
+            self._deliver(*deferred)
 
-    def _settle(self, callbacks: Sequence[Settled], outcome: Sequence[AppendResult] | JournalError) -> None:
-        self._tell()
-        results = repeat(outcome) if isinstance(outcome, JournalError) else outcome
-        for settled, result in zip(callbacks, results, strict=False):
-            try:
-                settled(result)
-            except Exception as error:  # noqa: BLE001 - one owner's mistake must not keep the others waiting
-                _log.error("journal.settled_raised", error=repr(error), exc_info=error)
+    def _deliver(self, batch: _Batch, outcome: Sequence[AppendResult] | JournalError) -> None:
+        """Pass the results of a batch to its landing functions, after those of any earlier batch."""
+        if self._deferred is not None:
+            self._deliver_deferred()
+        # An overdue batch may stay with the store indefinitely, and must not keep its waiters in memory.
+        waiters, batch.waiters = batch.waiters, []
+        results = [outcome] * len(waiters) if isinstance(outcome, JournalError) else outcome
+        end = 0
+        for land, group in groupby(batch.landings):
+            start, end = end, end + len(list(group))
+            pairs = zip(waiters[start:end], results[start:end], strict=True)
+            for _ in range(start, end):
+                try:
+                    land(pairs)
+                    break
+                except Exception as error:  # noqa: BLE001 - one waiter's bug must not keep the others waiting
+                    _log.error("journal.settled_raised", error=repr(error), exc_info=error)
 
     def _fail(self, failure: JournalFailed, batch: _Batch | None = None) -> None:
-        """Stops all appending, and settles the batch in flight and all that is queued."""
+        """Stop appending for good, and deliver the failure to the waiters of all batches and of the queue."""
         self._failed = self._failed or failure
         self._stopped = failure
         _log.critical("journal.failed", error=str(failure))
         if batch is not None:
-            self._settle(batch.settled, failure)
+            self._deliver(batch, failure)
         self._give_up()
         if self._idle is not None:
             self._idle.set()
 
     def _give_up(self) -> None:
-        """Settles everything that is still open, and lets go of calls that may never return."""
+        """Fail every append that has no result yet, and cancel the calls to the store, which may never return."""
         in_flight, self._in_flight = self._in_flight, []
         self._start_from = _NEVER
         for batch in in_flight:
@@ -307,8 +359,8 @@ class GroupCommit:
                 batch.timer.cancel()
             if batch.task is not None:
                 batch.task.cancel()
-            self._settle(
-                batch.settled,
+            self._deliver(
+                batch,
                 self._failed
                 or AppendUncertain(
                     "The journal's writer was closed during a commit. It is unknown whether the append is stored."
@@ -317,14 +369,28 @@ class GroupCommit:
         for task in self._overdue:
             task.cancel()
         while self._queue:
-            self._settle(self._take().settled, self._stopped or JournalUnavailable("The journal's writer is closed."))
+            self._deliver(self._take(), self._stopped or JournalUnavailable("The journal's writer is closed."))
 
 
-def _must_not_be_parted(first: Append, second: Append) -> bool:
-    """True for two messages of one lane, of which the first has led to no event.
+def _size_bytes(append: Append) -> int:
+    """Return the size of an append's content: its payloads, metadata, outcome, messages and reminders."""
+    outcome = append.outcome
+    size = len(append.metadata) if outcome is None else len(append.metadata) + len(outcome)
+    for event in append.events:
+        size += len(event.payload)
+    if append.sends or append.reminders:
+        for sending in append.sends:
+            size += len(sending.call)
+        for reminder in append.reminders:
+            size += len(reminder.call)
+    return size
 
-    No expected sequence ties the second to it then. In another commit the second could be stored although the first is
-    lost, and the first would be delivered again, out of order.
+
+def _must_commit_together(first: Append, second: Append) -> bool:
+    """Return whether the appends acknowledge two messages of one channel, and the first has no event.
+
+    The first append then does not advance the stream's sequence, so the second does not depend on it. In separate
+    commits the second could be stored although the first is lost. The first message would be redelivered, out of order.
     """
     one, other = first.settles, second.settles
     if first.events or one is None or other is None or one.name is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -106,7 +106,7 @@ async def test_owners_are_told_in_order_also_when_the_writer_gives_up_at_that_mo
         writer.submit(one(n), lambda result, n=n: told.append((f"append {n}", type(result))))
         await turns()
     journal.gates[0].set_result(None)
-    while writer._untold is None:
+    while writer._deferred is None:
         await turns(1)
     writer._give_up()
     assert told == [("append 0", Appended), ("append 1", AppendUncertain)]
@@ -451,3 +451,33 @@ async def test_a_failed_or_closed_writer_settles_both_batches_that_are_on_their_
     if failure is None:
         assert [type(outcome) for outcome in told] == [AppendUncertain] * 4 + [JournalUnavailable]
     assert all(outcome.done() for outcome in begun.outcomes)
+
+
+async def test_consecutive_appends_with_one_landing_function_land_in_one_call(begun: BegunJournal) -> None:
+    landed: list[Sequence[Append]] = []
+    writer, calls = GroupCommit(begun, on_landed=landed.append), list[object]()
+
+    def land(pairs: Iterator[tuple[str, Outcome]]) -> None:
+        calls.append(list(pairs))
+
+    writer.submit(one(0), "a", land)
+    writer.submit(one(1), "b", land)
+    writer.submit(one(2), calls.append)
+    writer.submit(one(3), "c", land)
+    await turns()
+    await begun.end(0)
+    assert calls == [[("a", Appended(1)), ("b", Appended(2))], Appended(3), [("c", Appended(4))]]
+    assert landed == begun.batches
+
+
+async def test_a_landing_function_that_always_raises_does_not_block_other_waiters(begun: BegunJournal) -> None:
+    writer, got = GroupCommit(begun), list[Outcome]()
+
+    def broken(pairs: Iterator[tuple[str, Outcome]]) -> None:
+        raise ZeroDivisionError
+
+    writer.submit(one(0), "a", broken)
+    writer.submit(one(1), "b", broken)
+    await submit(writer, range(2, 3), got)
+    await begun.end(0)
+    assert got == [Appended(3)]
