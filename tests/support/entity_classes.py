@@ -1,0 +1,106 @@
+"""Decides which entity classes a test's nodes can see.
+
+A node takes all living subclasses of ``PersistentActor`` for its program, and describes each of them when it starts.
+The suite defines many hundreds. So a test sees only the classes that it would see if its file ran alone. That makes
+each start cheap, and keeps a test independent of the files that were collected with it.
+"""
+
+from __future__ import annotations
+
+import gc
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from actorkit import PersistentActor
+
+_PROJECT = Path(__file__).parents[2]
+_IMPORT = re.compile(r"from (tests[\w.]*|\.\w*) import (\([^)]*\)|.*)")
+_DOTTED_NAME = re.compile(r"\btests(?:\.\w+)+")
+
+_known: dict[int, str] = {}
+"""The module of each entity class that was alive when the previous test began, by the class's ``id``."""
+
+
+@contextmanager
+def classes_of(test_file: Path) -> Iterator[None]:
+    """Hide the entity classes of test code that ``test_file`` does not use, and keep all classes alive.
+
+    Classes that earlier tests defined are collected first. A leftover class could share the name of a test's own class,
+    and one that was collected between two starts would turn a rollback into a new release.
+    """
+    if not _is_steady():
+        _collect_leftovers()
+    kept, unused = _living(), _unused_modules(test_file)
+    hidden = {number for number, module in _known.items() if module in unused}
+
+    def subclasses(cls: type[Any]) -> list[type[Any]]:
+        return [each for each in type.__subclasses__(cls) if id(each) not in hidden]
+
+    PersistentActor.__subclasses__ = classmethod(subclasses)
+    try:
+        yield
+    finally:
+        del PersistentActor.__subclasses__
+        kept.clear()
+
+
+def _living() -> list[type[Any]]:
+    found = type.__subclasses__(PersistentActor)
+    for cls in found:
+        found += type.__subclasses__(cls)
+    return found
+
+
+def _is_steady() -> bool:
+    return set(map(id, _living())) == _known.keys()
+
+
+def _collect_leftovers() -> None:
+    gc.collect()
+    # Some tests define a second class with the name of the shared ``Account``, which one collection may not free.
+    has_twin = sum(cls.entity_type is not None and cls.entity_type.name == "account" for cls in _living()) > 1
+    if not has_twin and _known.keys() >= set(map(id, _living())):
+        # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
+        gc.freeze()
+    _known.clear()
+    _known.update((id(cls), _module_of(cls)) for cls in _living())
+    if has_twin:
+        _known[0] = ""  # matches no class, so that the next test collects again
+
+
+def _module_of(cls: type[Any]) -> str:
+    """Return the module that defines an entity class, or the workflow function whose runs the class stores."""
+    return getattr(vars(cls).get("workflow"), "function", cls).__module__
+
+
+@cache
+def _files() -> dict[str, Path]:
+    """Return the files under ``tests/`` by the names of their modules."""
+    files = (_PROJECT / "tests").rglob("*.py")
+    return {".".join(file.relative_to(_PROJECT).with_suffix("").parts): file for file in files}
+
+
+@cache
+def _imported_by(module: str) -> set[str]:
+    """Return the test modules that ``module`` imports or names in a string, and its folder's ``conftest``."""
+    text, package = _files()[module].read_text(), module.rpartition(".")[0]
+    names = {f"{package}.conftest", *_DOTTED_NAME.findall(text)}
+    for source, members in _IMPORT.findall(text):
+        parent = (package + source).rstrip(".") if source.startswith(".") else source
+        names |= {parent, *(f"{parent}.{member}" for member in re.findall(r"\w+", members))}
+    return _files().keys() & {*names, *(name.rpartition(".")[0] for name in names)}
+
+
+@cache
+def _unused_modules(test_file: Path) -> set[str]:
+    """Return the modules under ``tests/`` that ``test_file`` does not import, directly or through others."""
+    unused = set(_files())
+    pending = {module for module, file in _files().items() if file == test_file}
+    while pending:
+        unused -= pending
+        pending = unused.intersection(name for module in pending for name in _imported_by(module))
+    return {module for module in unused if not module.endswith(".__init__")}
