@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import nullcontext
 from heapq import nlargest
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
-from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
+from actorkit.journal.records import Backlog, PendingRow, RunSearch, StreamRow
 
 __all__ = ["Backlog", "Browser", "PagingBrowser", "PendingRow", "RunSearch", "StreamRow", "browser_of", "last_sequence"]
 
@@ -22,108 +22,19 @@ _PAGE: Final = 1_000
 _DUE_MAX: Final = 100_000
 
 
-class StreamRow(NamedTuple):
-    """A stream and its newest event. A stream without events has the sequence 0."""
-
-    stream: str
-    sequence: int
-    event: str
-    time_us: int
-
-
-class PendingRow(NamedTuple):
-    """A reminder, or a message that has not been delivered."""
-
-    is_message: bool
-    stream: str
-    """The stream that has set the reminder or sent the message."""
-    name: str
-    """The reminder's name, or the message's target."""
-    due_us: int
-    tries: int
-    call: bytes
-
-
-class Backlog(NamedTuple):
-    """The size of the outbox."""
-
-    messages: int
-    overdue_reminders: int
-    failing_channels: int
-    """Pairs of sender and receiver whose last delivery has failed."""
-
-
-class RunSearch(NamedTuple):
-    """A filter on the table of runs. ``None`` and an empty tuple match everything."""
-
-    workflow: str | None = None
-    phases: tuple[str, ...] = ()
-    step: str | None = None
-    id_contains: str = ""
-    since_us: int = 0
-    before: tuple[int, str] = (INT64_MAX, "")
-    """Only runs whose start time and stream sort before this pair."""
-
-    def includes(self, workflow: str, phase: str, step: str) -> bool:
-        """True if runs of this workflow, phase and step can match."""
-        is_in_phase = not self.phases or phase in self.phases
-        return is_in_phase and self.workflow in (None, workflow) and self.step in (None, step)
-
-
-class Browser(Protocol):
-    """Read-only searches in one open journal. All methods raise ``JournalError`` if it cannot be read."""
-
-    async def count_streams(self) -> dict[str, int]:
-        """Counts the streams of each type, workflows included. Deleted streams are left out."""
-        ...
-
-    async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
-        """The live streams of one type whose id contains a text and whose name sorts after ``after``, ascending."""
-        ...
-
-    async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
-        """A stream's reminders, then its outgoing messages, then the messages on their way to it."""
-        ...
-
-    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
-        """A stream's reminders, then its outgoing messages. Unlike ``pending`` it reads no other rows."""
-        ...
-
-    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        """The records whose metadata ends with this ``Origin.link``, by time and position. Archived ones are left out.
-
-        Raises ``ConfigurationError`` if the journal lacks the index.
-        """
-        ...
-
-    async def failing(self, *, limit: int) -> list[PendingRow]:
-        """The first message of each channel whose last delivery has failed."""
-        ...
-
-    async def backlog(self, now_us: int) -> Backlog: ...
-
-    async def count_steps(self) -> dict[tuple[str, str, str], int]:
-        """Counts the runs by workflow, phase and step."""
-        ...
-
-    async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
-        """The matching runs, descending by start time and stream."""
-        ...
-
-
 def browser_of(store: Store) -> Browser:
     """The store's own browser, or else one that pages through it."""
-    own = getattr(store, "browser", None)
-    return PagingBrowser(store) if own is None else own()
+    own = parts_of(store).browser
+    return PagingBrowser(store) if own is None else own
 
 
 async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX) -> int:
     """The sequence of a stream's last event that is not later than ``until_us``, or 0. Reads O(log n) events."""
+    # The newest event is always in the database.
+    events = parts_of(store).recent if until_us == INT64_MAX else store
 
     async def reaches(sequence: int) -> int:
-        # The newest event is always in the database.
-        with recent_events_only() if until_us == INT64_MAX else nullcontext():
-            found = await store.read_stream(stream, after=sequence - 1, limit=1)
+        found = await events.read_stream(stream, after=sequence - 1, limit=1)
         return found[0].sequence if found and found[0].time_us <= until_us else 0
 
     # Times never decrease within a stream, so a binary search applies.

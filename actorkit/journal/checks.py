@@ -15,7 +15,6 @@ __all__ = [
     "NUMBER_BITS",
     "SHARDS_DEFAULT",
     "STARTS_MAX_BYTES",
-    "append_bytes",
     "check_finished",
     "first_calls",
     "leaves_record",
@@ -47,20 +46,6 @@ def check_finished(place: str, generation: int, copy_of: int) -> None:
             f"{place} is an unfinished copy of another journal. Run the same `actorkit journal copy` again to finish "
             "it."
         )
-
-
-def append_bytes(append: Append) -> int:
-    """Counts the bytes of content that an append carries: payloads, metadata (kept once per event), outcome, calls."""
-    outcome = append.outcome
-    size = len(append.metadata) if outcome is None else len(append.metadata) + len(outcome)
-    for event in append.events:
-        size += len(event.payload)
-    if append.sends or append.reminders:
-        for sending in append.sends:
-            size += len(sending.call)
-        for reminder in append.reminders:
-            size += len(reminder.call)
-    return size
 
 
 def leaves_record(append: Append) -> bool:

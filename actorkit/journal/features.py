@@ -18,6 +18,7 @@ from typing import Final, TypeAlias, get_args
 import msgspec
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, MemberStore
 
 __all__ = ["FEATURES_OFFSET", "FeatureMarker", "Heartbeats", "check_stopped", "features_in", "meta_name"]
@@ -81,7 +82,7 @@ class FeatureMarker:
     """
 
     def __init__(self, store: MemberStore, mark: Callable[[Feature, Heartbeats], Awaitable[None]]) -> None:
-        self._store = store
+        self._members = parts_of(store).members
         self._mark = mark
         self._marked: set[tuple[Feature, int]] = set()
         self._attempts: dict[Feature, asyncio.Task[None]] = {}
@@ -112,5 +113,5 @@ class FeatureMarker:
         self._marked.add((feature, generation))
 
     async def _old_members(self, feature: Feature) -> list[tuple[str, int, bytes]]:
-        present = await self._store.announce("", b"")
+        present = await self._members.list_members()
         return [(each.member, each.beats, each.record) for each in present if _misreads(each.record, feature)]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
 __all__ = ["has_lost_nothing", "identity_of", "is_journal", "journal_id"]
@@ -14,7 +15,7 @@ __all__ = ["has_lost_nothing", "identity_of", "is_journal", "journal_id"]
 
 def identity_of(store: Store) -> int:
     """Returns the identity as a copy stores it in ``meta``: a signed number of 64 bits."""
-    return getattr(store, "identity", 0) or int.from_bytes(_of_secret(store), signed=True)
+    return parts_of(store).identity or int.from_bytes(_of_secret(store), signed=True)
 
 
 def journal_id(store: Store) -> str:
@@ -29,7 +30,7 @@ def is_journal(store: Store, id: str) -> bool:
 
 def has_lost_nothing(store: Store) -> bool:
     """True if the generation shows that there has been no restore or fail-over. A copy adds one to the generation."""
-    return store.generation == 1 + bool(getattr(store, "identity", 0))
+    return store.generation == 1 + bool(parts_of(store).identity)
 
 
 def _of_secret(store: Store) -> bytes:

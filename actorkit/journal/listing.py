@@ -2,43 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Protocol, cast
+from typing import Final
 
+from actorkit.journal.parts import StreamScan, parts_of
 from actorkit.journal.protocols import Journal
+from actorkit.journal.records import DELETED_TYPE, ScannedStream
 
-__all__ = ["DELETED_TYPE", "ScannedStream", "ScanningStore", "all_streams", "live_streams", "scan_streams"]
+__all__ = ["DELETED_TYPE", "ScannedStream", "all_streams", "live_streams", "scan_streams"]
 
-DELETED_TYPE: Final = "actorkit.Deleted"
-"""The type of the event that deletes an entity."""
 
 _SCANNED_AT_ONCE: Final = 1_000
 
 
-class ScannedStream(NamedTuple):
-    """A stream, and what listings and cleanup need to know of it."""
-
-    stream: str
-    is_deleted: bool = False
-    """True if its newest event is a deletion."""
-    has_leftovers: bool = False
-    """True if it is deleted or has no events, and the database has a record of it without a sequence."""
-
-
-class ScanningStore(Protocol):
-    """A store whose ``streams`` leaves out deleted streams, and that lists them here instead."""
-
-    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
-        """Returns up to ``limit`` streams of the type that sort after ``after``, ascending, including deleted ones."""
-        ...
-
-
 async def scan_streams(store: Journal, type: str, *, after: str, limit: int) -> list[ScannedStream]:
     """Scans any store. One without a scan of its own, or with an overridden ``streams``, gives only the names."""
-    for cls in store.__class__.__mro__:
-        if "scan_streams" in vars(cls):
-            return await cast("ScanningStore", store).scan_streams(type, after=after, limit=limit)
-        if "streams" in vars(cls):
-            break
+    if (scan := parts_of(store).scan) is not None:
+        return await scan.scan_streams(type, after=after, limit=limit)
     return [ScannedStream(name) for name in await store.streams(type, after=after, limit=limit)]
 
 
@@ -47,12 +26,12 @@ async def all_streams(store: Journal, type: str, *, after: str, limit: int) -> l
     return [each.stream for each in await scan_streams(store, type, after=after, limit=limit)]
 
 
-async def live_streams(store: ScanningStore, type: str, *, after: str, limit: int) -> list[str]:
+async def live_streams(scan: StreamScan, type: str, *, after: str, limit: int) -> list[str]:
     """Implements ``Journal.streams``. Each read is short, however many deleted streams lie between the live ones."""
     names: list[str] = []
     wanted = limit
     while len(names) < limit:
-        page = await store.scan_streams(type, after=after, limit=wanted)
+        page = await scan.scan_streams(type, after=after, limit=wanted)
         names += [each.stream for each in page if not each.is_deleted]
         if len(page) < wanted:
             break

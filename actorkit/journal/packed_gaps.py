@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import GapTables, parts_of
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.protocols import Row, Store
+from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.removal import Gap
 
 __all__ = [
@@ -42,42 +44,6 @@ _ROWS_MIN: Final = 32
 """Fewer rows take less space than a page."""
 _PAGES_AT_ONCE: Final = 8
 _ONES: Final = re.compile("1+")
-
-
-class GapRow(NamedTuple):
-    """A row of the table ``gap``."""
-
-    last: int
-    first: int
-    epoch: int
-
-
-class GapPage(NamedTuple):
-    """A row of the table ``gap_page``. Bit ``n`` of the little-endian ``bits`` is set if ``first + n`` is removed."""
-
-    first: int
-    epoch: int
-    bits: bytes
-
-
-class GapTables(Protocol):
-    """The two tables in one database engine."""
-
-    async def packs_by_default(self) -> bool:
-        """True if the journal was created by a release that reads pages, so that nobody can roll back to another."""
-        ...
-
-    async def rows(self, *, after: int, limit: int) -> list[GapRow]:
-        """The rows that end after a position, ascending."""
-        ...
-
-    async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
-        """Up to ``limit`` pages for each range, ascending, whose ``first`` lies between its two ends, inclusive."""
-        ...
-
-    async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
-        """Stores a page in place of these rows and pages, unless one of them has changed. Returns whether it did."""
-        ...
 
 
 def window_of(position: int) -> int:
@@ -147,7 +113,7 @@ async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: boo
     release has created is left alone until a call with ``turn_on``, which raises ``ConfigurationError`` while one of
     that release's nodes is running.
     """
-    tables: GapTables | None = getattr(store, "gap_tables", None)
+    tables = parts_of(store).gap_tables or getattr(store, "gap_tables", None)
     if tables is None:
         return 0
     if turn_on:

@@ -14,10 +14,12 @@ reads the gaps afterwards.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, cast
+from collections.abc import Iterable, Mapping
+from typing import Final, Protocol, cast
 
+from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Journal, Recorded
+from actorkit.journal.records import Gap, PendingOrigin, Removal
 
 __all__ = [
     "Gap",
@@ -35,45 +37,7 @@ __all__ = [
 _EPOCHS_BACK_MAX: Final = 8
 
 
-class Gap(NamedTuple):
-    """The positions ``first`` to ``last`` of a shard, whose records were removed."""
-
-    shard: int
-    first: int
-    last: int
-    epoch: int
-    """The epoch under which the records were written. It tells two logs apart that diverged in a fail-over."""
-
-
-class PendingOrigin(NamedTuple):
-    """An origin whose earlier records have not been removed yet."""
-
-    time_us: int
-    stream: str
-    sequence: int
-
-
-class Removal(NamedTuple):
-    """Records of one stream that are removed together or not at all."""
-
-    shard: int
-    epoch: int
-    """The shard's current epoch. Under any other, nothing is removed."""
-    stream: str
-    origin_position: int
-    """The position of the origin that makes the records needless. For expired outcomes, that of one of them."""
-    gaps: tuple[Gap, ...]
-    """The positions of the records, as ``gaps_of`` gives them."""
-    until: int
-    """The sequence up to which the stream has no events afterwards. Its snapshots and origins up to there go too."""
-    completes: bool = False
-    """True if nothing is left before the origin, which is then no longer pending."""
-    whole: bool = False
-    """True if these are the stream's last records. The stream goes, and the shard's head advances by one position,
-    which is a gap. That makes every appender look up the shard's streams again."""
-
-
-class RemovalStore(Protocol):
+class RemovalStore(Removals, Protocol):
     """A store that honours ``Append.origin`` and can remove records. Other stores offer no deletion or retention."""
 
     @property
@@ -81,39 +45,15 @@ class RemovalStore(Protocol):
         """True. A store that wraps another one answers for that one."""
         ...
 
-    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
-        """The gaps that overlap these ranges, unclipped, by shard and position. ``ranges`` is as for ``read_logs``."""
-        ...
-
-    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
-        """The sequence of the stream's newest origin within these limits, or 0."""
-        ...
-
-    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
-        """The pending origins of an entity type with a time up to ``until_us``, ascending, at most ``limit``."""
-        ...
-
-    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        """The stream's records without a sequence, between two positions, ascending, at most ``limit``."""
-        ...
-
-    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
-        """Carries out the removals in one transaction. Call ``use_feature("retention")`` first.
-
-        A removal changes nothing, and its result is false, if the shard has another epoch, if one of its positions or
-        its origin is in a gap already, or if it is ``whole`` and the stream has other records.
-        """
-        ...
-
 
 def removal_store(store: object) -> RemovalStore | None:
     """The store, if it can remove records. A store that was written for an earlier release cannot."""
-    return cast("RemovalStore", store) if getattr(store, "removes_records", False) else None
+    return cast("RemovalStore | None", parts_of(store).removals)
 
 
 async def newest_origin(store: object, stream: str, max_sequence: int | None, max_time_us: int | None) -> int:
     """The sequence of the stream's newest origin within these limits, or 0."""
-    removing, unlimited = removal_store(store), (1 << 63) - 1
+    removing, unlimited = parts_of(store).removals, (1 << 63) - 1
     if removing is None:
         return 0
     return await removing.find_origin(
@@ -125,7 +65,7 @@ async def newest_origin(store: object, stream: str, max_sequence: int | None, ma
 
 async def gaps_in(store: object, ranges: Mapping[int, tuple[int, int]]) -> Gaps:
     """The gaps that overlap these ranges. Call it after the read that found records missing."""
-    removing = removal_store(store)
+    removing = parts_of(store).removals
     return Gaps(await removing.read_gaps(ranges) if removing is not None and ranges else ())
 
 

@@ -13,55 +13,27 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
-from typing import Final, NamedTuple, Protocol, cast
+from typing import Final
 
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.parts import RemovedIds, parts_of
+from actorkit.journal.records import IdPage
 
-__all__ = ["IdPage", "IdPageStore", "MemoryIdPages", "count_removals", "id_page_store", "removal_counts"]
+__all__ = ["IdPage", "MemoryIdPages", "count_removals", "id_page_store", "removal_counts"]
 
 _FINGERPRINT_BYTES, _ENTRY_BYTES = 6, 10
 _PAGE_ENTRIES_MAX: Final = 400
 _WRITES_MAX: Final = 20
 
 
-class IdPage(NamedTuple):
-    """The counts of a range of fingerprints. Every journal has a page whose ``first`` is 0."""
-
-    first: int
-    version: int
-    base: int
-    """The count of an id without an entry. It is 1 if the journal has removed runs before it counted them."""
-    entries: bytes
-
-
-class IdPageStore(Protocol):
-    """A store that keeps the pages. On other stores, runs with ``keep`` get random step keys."""
-
-    @property
-    def counts_removals(self) -> bool:
-        """True. A store that wraps another one answers for that one."""
-        ...
-
-    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
-        """The pages that cover these fingerprints, each once, ascending. Empty if the journal lacks the table."""
-        ...
-
-    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
-        """Stores each group atomically: the next version of a page, followed by the pages that are split off from it.
-
-        A group is ignored unless its first page is stored with the preceding version.
-        """
-        ...
-
-
-def id_page_store(store: object) -> IdPageStore | None:
+def id_page_store(store: object) -> RemovedIds | None:
     """The store, if it keeps the pages. A store that was written for an earlier release does not."""
-    return cast("IdPageStore", store) if getattr(store, "counts_removals", False) else None
+    return parts_of(store).removed_ids
 
 
 async def removal_counts(store: object, streams: Sequence[str]) -> list[int] | None:
     """The count of each stream, or ``None`` if the journal keeps no counts. Raises ``JournalError``."""
-    paged, fingerprints = id_page_store(store), [_fingerprint(stream) for stream in streams]
+    paged, fingerprints = parts_of(store).removed_ids, [_fingerprint(stream) for stream in streams]
     pages = [] if paged is None else await paged.read_id_pages(fingerprints)
     return [_count(_page_of(pages, each), each) for each in fingerprints] if pages else None
 
@@ -72,7 +44,7 @@ async def count_removals(store: object, earlier: Mapping[str, int | None]) -> di
     ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. It is ``None`` for a
     run that began without one.
     """
-    paged, fingerprints = id_page_store(store), {stream: _fingerprint(stream) for stream in earlier}
+    paged, fingerprints = parts_of(store).removed_ids, {stream: _fingerprint(stream) for stream in earlier}
     wanted: dict[int, int] = {}
     for _ in range(_WRITES_MAX):
         pages = await paged.read_id_pages([*fingerprints.values()]) if paged is not None and earlier else []

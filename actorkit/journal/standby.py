@@ -4,46 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Final
 
 import structlog
 
 from actorkit.errors import ConfigurationError, JournalError
+from actorkit.journal.parts import Standby, parts_of
+from actorkit.journal.records import StandbyState
 
 __all__ = ["StandbyState", "StandbyStore", "StandbyWatch"]
 
 _log = structlog.get_logger("actorkit.journal")
 
+StandbyStore = Standby
 _POLL_S: Final = 1.0
 _POLL_WHILE_MISSING_S: Final = 0.25
-
-
-class StandbyState(NamedTuple):
-    """Whether a journal requires a standby, and whether it has one."""
-
-    required: bool = False
-    connected: int = 0
-    """The number of synchronous standbys that are connected. Counted only if one is required."""
-    problem: str = ""
-    """Why the requirement stops all commands at the moment, with the remedy; empty if it does not."""
-
-
-@runtime_checkable
-class StandbyStore(Protocol):
-    """A store with standbys: it can be read on one, and can refuse to acknowledge a write that none has."""
-
-    @property
-    def read_only(self) -> bool: ...
-
-    def allow_standby(self) -> None:
-        """Makes a closed store read-only if its URL names one server, so that this server may be a standby."""
-        ...
-
-    async def standby_state(self) -> StandbyState: ...
-
-    async def require_standby(self, required: bool) -> None:
-        """Stores or removes the requirement. Raises ``ConfigurationError`` if that cannot work now."""
-        ...
 
 
 class StandbyWatch:
@@ -55,9 +30,9 @@ class StandbyWatch:
 
     async def start(self, store: object) -> None:
         """Reads the state, and then polls it. Does nothing for a store that cannot have standbys."""
-        if isinstance(store, StandbyStore):
-            await self._read(store)
-            self._task = asyncio.create_task(self._poll(store), name="actorkit.standby")
+        if (standby := parts_of(store).standby) is not None:
+            await self._read(standby)
+            self._task = asyncio.create_task(self._poll(standby), name="actorkit.standby")
 
     async def close(self) -> None:
         if self._task is not None:
@@ -65,17 +40,17 @@ class StandbyWatch:
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
 
-    async def _poll(self, store: StandbyStore) -> None:
+    async def _poll(self, standby: Standby) -> None:
         while True:
             await asyncio.sleep(_POLL_WHILE_MISSING_S if self.state.problem else _POLL_S)
-            await self._read(store)
+            await self._read(standby)
 
-    async def _read(self, store: StandbyStore) -> None:
+    async def _read(self, standby: Standby) -> None:
         before = self.state
         # Membership reports an unreachable store. Until the store answers, no standby is known to be connected.
         state = StandbyState(before.required)
         with suppress(JournalError, ConfigurationError):
-            state = await store.standby_state()
+            state = await standby.standby_state()
         self.state = state
         if state.problem and state.problem != before.problem:
             _log.error("journal.standby_missing", why=state.problem)

@@ -1,0 +1,845 @@
+"""The parts of a store: one protocol for each subject, and ``parts_of``, which finds a store's parts.
+
+A **flat** store implements the methods of ``actorkit.journal.protocols.Store`` in one class. A **composed** store
+builds one object for each subject, and inherits its flat methods from ``actorkit.journal.store.ComposedStore``.
+
+The runtime treats both alike. It reaches a released operation through the store's flat method, and looks that method
+up at each call, so a subclass, a proxy or a monkeypatch sees every call. Newer operations have no flat method on a
+composed store, and go straight to the part.
+
+Only this module may probe a store with ``getattr``, ``hasattr`` or ``isinstance``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from inspect import iscoroutinefunction
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
+
+from actorkit.journal.records import (
+    Acquired,
+    Append,
+    AppendResult,
+    AskedKey,
+    Backlog,
+    DuePage,
+    EventPage,
+    Feature,
+    Gap,
+    GapPage,
+    GapRow,
+    Held,
+    IdPage,
+    PendingOrigin,
+    PendingRow,
+    Posted,
+    Presence,
+    Recorded,
+    RefusedCall,
+    Removal,
+    Row,
+    RunEntry,
+    RunSearch,
+    ScannedStream,
+    Settlement,
+    ShardStatus,
+    Skimmed,
+    StandbyState,
+    StoredForms,
+    StoredSnapshot,
+    StreamRow,
+    StreamStart,
+    Taken,
+)
+
+if TYPE_CHECKING:
+    from actorkit.journal.archive.reader import ArchiveReader
+
+__all__ = [
+    "FLAT_NAMES",
+    "Appender",
+    "Browser",
+    "BulkReads",
+    "EventReader",
+    "Features",
+    "GapTables",
+    "Inbox",
+    "Leases",
+    "LocalFile",
+    "Log",
+    "Maintenance",
+    "Members",
+    "Outbox",
+    "OwnParts",
+    "Removals",
+    "RemovedIds",
+    "Runs",
+    "Schemas",
+    "Snapshots",
+    "Standby",
+    "StoreParts",
+    "StreamScan",
+    "parts_of",
+]
+
+# ---------------------------------------------------------------------------------------------- required, by shard
+
+
+class Appender(Protocol):
+    """The only way to add records to the logs. A store is always its own appender, so no call is delegated."""
+
+    def append(self, batch: Sequence[Append]) -> Awaitable[list[AppendResult]]:
+        """Store a batch in one commit. Each append succeeds or fails separately, in the given order.
+
+        When an append fails, the later appends of its stream conflict. Cancelling the call leaves the batch's outcome
+        unknown.
+
+        Implement this with ``async def``, or return a future for work that has already begun. In that case, raise
+        errors only through the future, and store batches in the order of the calls, because the next batch may arrive
+        before the future completes.
+
+        Args:
+            batch: The appends.
+
+        Returns:
+            One result for each append, once everything that was stored is durable.
+
+        Raises:
+            JournalUnavailable: Nothing was stored.
+            AppendUncertain: It is unknown whether the batch was stored.
+            JournalFailed: The process must exit.
+        """
+        ...
+
+
+class EventReader(Protocol):
+    """Reads of one stream's events."""
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        """Read the events of one stream.
+
+        Args:
+            stream: The stream, as ``type/id``.
+            after: Return events with a greater sequence. 0 or less starts at the beginning.
+            limit: The maximum number of events. 0 or less returns none.
+
+        Returns:
+            The events in ascending order.
+        """
+        ...
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        """Read only the data that a replay needs. ``stream``, ``after`` and ``limit`` are as for ``read_stream``.
+
+        The page may hold fewer events if they are large. Recovery uses this read, so make it the store's fastest.
+        """
+        ...
+
+
+class Log(EventReader, Protocol):
+    """Reads of the records, by stream, by shard and by idempotency key."""
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        """Read the log of one shard, including outcome records.
+
+        Args:
+            shard: The shard's number.
+            after: Return records with a greater position. 0 or less starts at the beginning.
+            limit: The maximum number of records. 0 or less returns none.
+
+        Returns:
+            The records in ascending order.
+        """
+        ...
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        """Read the logs of several shards at once, including outcome records.
+
+        Args:
+            ranges: For each shard, the position after which to start and the last position to read. Only records that
+                were stored before the call are certain to be included, so take the end from ``status``.
+
+        Returns:
+            The records, by shard and then by position.
+        """
+        ...
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        """Read the first events of many streams at once, to activate new entities and ones with short histories.
+
+        Args:
+            streams: The streams.
+            limit: The maximum number of events per stream.
+
+        Returns:
+            One result for each stream. The total size is bounded, so a page may end early. It then has ``more`` set,
+            and ``read_events`` continues it.
+        """
+        ...
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
+        """Return the newest record of ``stream`` with this ``key`` and a time of at least ``since_us``, or ``None``."""
+        ...
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
+        """Return up to ``limit`` keyed records of ``stream`` with a time of at least ``since_us``, newest first."""
+        ...
+
+    async def count_keys(self, stream: str, *, since_us: int) -> int:
+        """Count the records of ``stream`` that have an idempotency key and a time of at least ``since_us``."""
+        ...
+
+
+class Outbox(Protocol):
+    """The messages and reminders that await delivery, and the calls that their receivers rejected."""
+
+    async def read_due(
+        self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
+    ) -> DuePage:
+        """Read the reminders and channels that are due, roughly oldest first.
+
+        Each shard with anything due gets a share of the page. So a page may be short although more is due, which
+        ``next_us`` shows. The cost must depend only on ``limit`` and ``skip``, not on the size of the outbox.
+
+        Args:
+            shards: The shards to read.
+            until_us: The latest due time to include.
+            limit: The maximum number of entries.
+            skip: The entries that are being delivered already, as stream, name and whether it is a channel.
+        """
+        ...
+
+    async def unacknowledged(self, settlements: Sequence[Settlement]) -> list[bool]:
+        """Return for each of the ``settlements`` whether its message or reminder is still in the outbox."""
+        ...
+
+    async def read_rejected(self, *, after: int, limit: int) -> list[RefusedCall]:
+        """Return up to ``limit`` rejected calls with an id greater than ``after``, in ascending order."""
+        ...
+
+    async def retry_rejected(self, id: int) -> bool:
+        """Move the rejected call with this ``id`` back into its channel, and return whether there was such a call.
+
+        The channel becomes due at once. A message keeps its number, and so comes before newer ones. A reminder becomes
+        a message from the stream to itself, ahead of all others, because its name may be in use again.
+        """
+        ...
+
+    async def drop_rejected(self, id: int) -> bool:
+        """Delete the rejected call with this ``id``, and return whether there was one."""
+        ...
+
+
+class Runs(Protocol):
+    """The table of workflow runs. Except for ``count_runs``, a read's cost depends only on the size of its result."""
+
+    async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
+        """Return up to ``limit`` active runs of these ``shards`` whose streams sort after ``after``, ascending."""
+        ...
+
+    async def read_runs(
+        self,
+        type: str,
+        phase: str,
+        *,
+        step: str | None = None,
+        until_us: int | None = None,
+        after: tuple[str, int, str] | None = None,
+        limit: int,
+    ) -> list[RunEntry]:
+        """Read one page of runs, sorted by step, ``begun_us`` and stream.
+
+        Args:
+            type: The workflow's name.
+            phase: The phase.
+            step: Only runs at this step.
+            until_us: Only runs that began at or before this time.
+            after: The step, ``begun_us`` and stream of the last run of the previous page.
+            limit: The maximum number of runs.
+        """
+        ...
+
+    async def count_runs(self) -> dict[tuple[str, str], int]:
+        """Count the runs by type and phase. This scans the table, which takes under a second for a million runs."""
+        ...
+
+
+class Snapshots(Protocol):
+    """The snapshots of entities, by stream and sequence."""
+
+    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
+        """Store a ``snapshot``, and delete all but the stream's ``keep`` newest. Do not delay appends for long."""
+        ...
+
+    async def load_snapshots(
+        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
+    ) -> list[StoredSnapshot]:
+        """Return up to ``limit`` snapshots of ``stream``, newest first, up to ``max_sequence`` and ``max_time_us``."""
+        ...
+
+    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
+        """Delete snapshots.
+
+        Args:
+            name: A stream (``pool/a``), an entity type (``pool``), or an empty string for all.
+            limit: The maximum number to delete.
+
+        Returns:
+            The number that were deleted.
+        """
+        ...
+
+
+class Leases(Protocol):
+    """The owner and the epoch of each shard. An uncertain ``acquire`` may have raised the epoch, so acquire again."""
+
+    async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
+        """Give ``owner`` each of the ``shards`` that is free or already its own, and raise the shard's epoch.
+
+        Raising the epoch of an own shard fences off the appends that are still in flight.
+
+        Returns:
+            One result for each shard.
+        """
+        ...
+
+    async def release(self, epochs: Mapping[int, int], *, owner: str) -> None:
+        """Free the shards in ``epochs``, a map from shard to epoch, that still belong to ``owner``."""
+        ...
+
+    async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
+        """Return the status of the given ``shards``, or of all. The read sees every earlier commit."""
+        ...
+
+
+# ------------------------------------------------------------------------------------- required, once per journal
+
+
+class Members(Protocol):
+    """The members of the cluster.
+
+    The store has no clock. A member is removed when others report that they have seen no heartbeat from it for a whole
+    lease, by their own clocks (as in DynamoDB's lock client and Kubernetes leases). Its shards are then free.
+    """
+
+    async def heartbeat(
+        self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
+    ) -> list[Presence]:
+        """Record a heartbeat, and remove stalled members and members whose process the store knows to have ended.
+
+        Args:
+            member: The caller.
+            record: The caller's description of itself.
+            joins: Add the caller if it is not a member.
+            gone: Stalled members, each with the ``beats`` that the caller last saw. Each is removed unless it has sent
+                a heartbeat since.
+
+        Returns:
+            All members, in the order of joining. If the caller is missing, it has been removed.
+        """
+        ...
+
+    async def leave(self, member: str) -> None:
+        """Remove ``member``, if it exists, so that other members can acquire its shards at once."""
+        ...
+
+    async def list_members(self) -> list[Presence]:
+        """Return the members that ``heartbeat`` would return, without writing anything."""
+        ...
+
+
+class Features(Protocol):
+    """The marks that keep earlier releases away from a journal that they would misread."""
+
+    async def use_feature(self, feature: Feature) -> None:
+        """Mark the journal, permanently, as using a ``feature``.
+
+        Call this before each write that needs the feature; it does no I/O once it has succeeded. Afterwards, release
+        0.1.1 can neither open the journal nor join its cluster. Raises ``ConfigurationError``, and changes nothing,
+        while a node of that release is running or the tables cannot be upgraded.
+        """
+        ...
+
+    async def features(self) -> frozenset[Feature]:
+        """Read the features that any process has marked the journal with."""
+        ...
+
+
+class Schemas(Features, Protocol):
+    """The event schemas and the feature marks, by which a starting program checks that it can read the journal."""
+
+    async def read_schemas(self) -> StoredForms:
+        """Return all recorded event schemas, and the releases of the program that recorded them."""
+        ...
+
+    async def register_release(self, digest: str) -> int:
+        """Return the release number for a program's ``digest``. New digests are numbered from 1, in order."""
+        ...
+
+    async def forget_schemas(self, type: str, event: str | None = None) -> int:
+        """Delete the schemas of an entity ``type``, or of one ``event`` of it, and return their number. Events stay."""
+        ...
+
+
+# ------------------------------------------------------------------------------------------------------- optional
+
+
+class StreamScan(Protocol):
+    """A listing of streams that includes the deleted ones, which the flat method ``streams`` leaves out."""
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        """Return up to ``limit`` streams of the type that sort after ``after``, ascending, including deleted ones."""
+        ...
+
+
+class BulkReads(Protocol):
+    """Reads for deduplication that cover many records at once. Without them, each idempotency key costs one read."""
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        """Return for each key the outcome of the record that ``find_key`` finds, or ``None`` if it finds none.
+
+        The answer is ``UNDECIDED`` for an outcome above ``OUTCOME_MAX_BYTES``, and for a key that may be archived.
+        """
+        ...
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        """Return the times and metadata of the events ``first`` to ``last``. Archived events may be left out."""
+        ...
+
+
+class Removals(Protocol):
+    """The operations behind deletion and retention. ``actorkit.journal.removal`` explains the terms."""
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        """Return the gaps that overlap ``ranges`` (as for ``read_logs``), unclipped, by shard and position."""
+        ...
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        """Return the sequence of the newest stream start of ``stream`` within these limits, or 0."""
+        ...
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        """Return up to ``limit`` pending stream starts of an entity type with a time up to ``until_us``, ascending."""
+        ...
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        """Return up to ``limit`` of the stream's records without a sequence, between two positions, ascending."""
+        ...
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        """Carry out the removals in one transaction. Call ``use_feature("retention")`` first.
+
+        A removal changes nothing, and its result is false, if the shard has another epoch, if one of its positions or
+        its stream start is in a gap already, or if it is ``whole`` and the stream has other records.
+        """
+        ...
+
+
+class RemovedIds(Protocol):
+    """The pages that count how often each run id was removed. Without them, runs with ``keep`` get random step keys."""
+
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        """Return the pages that cover these fingerprints, each once, ascending; none if the journal lacks the table."""
+        ...
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        """Store each group atomically: the next version of a page, followed by the pages that are split off from it.
+
+        A group is ignored unless its first page is stored with the preceding version.
+        """
+        ...
+
+
+class GapTables(Protocol):
+    """The tables ``gap`` and ``gap_page``, between which ``actorkit.journal.packed_gaps`` moves gaps."""
+
+    async def packs_by_default(self) -> bool:
+        """Return whether a release that reads pages created the journal, so that no rollback can meet a page."""
+        ...
+
+    async def rows(self, *, after: int, limit: int) -> list[GapRow]:
+        """Return up to ``limit`` rows of ``gap`` that end after a position, ascending."""
+        ...
+
+    async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
+        """Return for each range up to ``limit`` pages whose ``first`` lies in it, ends included, ascending."""
+        ...
+
+    async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
+        """Store a page in place of these rows and pages, unless one of them has changed. Return whether it did."""
+        ...
+
+
+@runtime_checkable
+class Inbox(Protocol):
+    """A table into which other programs insert commands, in the same transaction as rows of their own."""
+
+    def watch_inbox(self, wake: Callable[[], None]) -> None:
+        """Register ``wake``, which is called when a command is posted, from the first ``read_inbox`` on.
+
+        Notifications may be lost. Call this once, after ``open``.
+        """
+        ...
+
+    async def last_posted(self) -> int:
+        """Return the greatest number in the inbox, or 0 if the inbox is empty."""
+        ...
+
+    async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
+        """Return up to ``limit`` posted commands with a number greater than ``after``, in ascending order."""
+        ...
+
+    async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
+        """Move the commands in ``taken`` that are still in the inbox, in one transaction.
+
+        Each goes to the outbox, due at ``time_us``, or to the rejected calls.
+        """
+        ...
+
+
+@runtime_checkable
+class Standby(Protocol):
+    """The standby servers of a database: reading from one, and requiring one for every write."""
+
+    @property
+    def read_only(self) -> bool:
+        """True if the store only reads, so that its server may be a standby."""
+        ...
+
+    def allow_standby(self) -> None:
+        """Make a closed store read-only if its URL names one server, so that this server may be a standby."""
+        ...
+
+    async def standby_state(self) -> StandbyState:
+        """Return whether the journal requires a standby, and whether one is connected."""
+        ...
+
+    async def require_standby(self, required: bool) -> None:
+        """Store or remove the requirement. Raises ``ConfigurationError`` if the servers cannot meet it."""
+        ...
+
+
+@runtime_checkable
+class Maintenance(Protocol):
+    """The operations with which the command line finds, migrates and copies a durable journal.
+
+    A copy is made of rows. Each ``Row`` of a table begins with its key, and has text as bytes.
+    """
+
+    async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
+        """Open the store like ``Journal.open`` with ``shards``. An unfinished copy needs its mark as ``copy_of``."""
+        ...
+
+    async def find(self) -> None:
+        """Raise ``ConfigurationError`` if the journal does not exist. Unlike ``open``, this never creates one."""
+        ...
+
+    async def upgrade(self) -> None:
+        """Migrate a journal of an earlier release. Does nothing if the journal is current.
+
+        Raises:
+            ConfigurationError: No migration exists, for example because a newer release wrote the journal.
+        """
+        ...
+
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        """Return up to ``limit`` rows of ``table`` whose key follows ``after``. For records, use ``read_log``."""
+        ...
+
+    async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
+        """Add ``rows`` to ``table`` in one transaction.
+
+        Rows of ``meta`` and ``shard`` replace the existing ones. Rows of ``record`` have the fields of ``Recorded``,
+        belong to one shard, and follow its existing records. Rows of ``gap`` replace the gaps and records that they
+        cover. Rows of ``head`` set the head of a shard.
+        """
+        ...
+
+    async def clear_rows(self) -> None:
+        """Empty the tables that ``read_rows`` reads."""
+        ...
+
+
+@runtime_checkable
+class LocalFile(Protocol):
+    """The file of a store that lives on this machine, as a SQLite journal does."""
+
+    @property
+    def file(self) -> Path:
+        """The path of the database file."""
+        ...
+
+    @property
+    def is_replaced(self) -> bool:
+        """True if another file has taken the open file's path, as after a restore."""
+        ...
+
+    def outdated_schema(self) -> int | None:
+        """Return the number of the file's schema if opening would migrate it, otherwise ``None``."""
+        ...
+
+    async def upgrade(self, progress: Callable[[str, int, int], None] | None = None) -> None:
+        """Migrate the file, and call ``progress`` with the current stage, the amount done and the total."""
+        ...
+
+
+class Browser(Protocol):
+    """Searches for operators in one open journal. All methods raise ``JournalError`` if it cannot be read."""
+
+    async def count_streams(self) -> dict[str, int]:
+        """Count the streams of each type, workflows included. Deleted streams are left out."""
+        ...
+
+    async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
+        """Return the live streams of one type whose id contains a text and whose name follows ``after``, ascending."""
+        ...
+
+    async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
+        """Return a stream's reminders, then its outgoing messages, then the messages on their way to it."""
+        ...
+
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        """Return a stream's reminders, then its outgoing messages. Unlike ``pending``, this reads no other rows."""
+        ...
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        """Return the records whose metadata ends with this ``Origin.link``, by time and position.
+
+        Archived records are left out. Raises ``ConfigurationError`` if the journal lacks the index.
+        """
+        ...
+
+    async def failing(self, *, limit: int) -> list[PendingRow]:
+        """Return the first message of each channel whose last delivery has failed."""
+        ...
+
+    async def backlog(self, now_us: int) -> Backlog:
+        """Count the undelivered messages, the reminders that are overdue at ``now_us``, and the failing channels."""
+        ...
+
+    async def count_steps(self) -> dict[tuple[str, str, str], int]:
+        """Count the runs by workflow, phase and step."""
+        ...
+
+    async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
+        """Return the runs that match ``search``, descending by start time and stream."""
+        ...
+
+
+# ---------------------------------------------------------------------------------------------- finding the parts
+
+FLAT_NAMES: Final = {
+    "unacknowledged": "unsettled",
+    "read_rejected": "read_refused",
+    "retry_rejected": "retry_refused",
+    "drop_rejected": "drop_refused",
+    "heartbeat": "announce",
+    "leave": "depart",
+    "read_schemas": "read_forms",
+    "register_release": "enter_release",
+    "forget_schemas": "forget_forms",
+}
+"""The released flat name of each operation that has another name in its part."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class OwnParts:
+    """The objects that a ``ComposedStore`` is made of. Callers use ``parts_of``, which respects overridden methods."""
+
+    log: Log
+    outbox: Outbox
+    runs: Runs
+    snapshots: Snapshots
+    leases: Leases
+    members: Members
+    schemas: Schemas
+    scan: StreamScan
+    removals: Removals
+    recent: EventReader | None = None
+    bulk: BulkReads | None = None
+    removed_ids: RemovedIds | None = None
+    gap_tables: GapTables | None = None
+    inbox: Inbox | None = None
+    standby: Standby | None = None
+    maintenance: Maintenance | None = None
+    local_file: LocalFile | None = None
+    archive: ArchiveReader | None = None
+    browser: Browser | None = None
+
+
+def parts_of(store: object) -> StoreParts:
+    """Return the parts of any store: flat, composed or wrapped. The store need not be open."""
+    return StoreParts(store)
+
+
+class StoreParts:
+    """A live view of one store's parts. An optional part that the store lacks is ``None``.
+
+    The view stays valid when the store is opened again. Each access to an optional part probes the store, so code on
+    a hot path reads the property once, after the store has been opened.
+    """
+
+    __slots__ = ("_store", "appender", "leases", "log", "members", "outbox", "runs", "schemas", "snapshots")
+
+    def __init__(self, store: Any) -> None:
+        renamed: Any = _StandardNames(store)
+        self._store = store
+        self.appender: Appender = store
+        self.log: Log = store
+        self.runs: Runs = store
+        self.snapshots: Snapshots = store
+        self.leases: Leases = store
+        self.outbox: Outbox = renamed
+        self.members: Members = renamed
+        self.schemas: Schemas = renamed
+
+    @property
+    def pipelined(self) -> bool:
+        """True if the store may take a batch before it has answered the previous one.
+
+        A store declares this in its attribute ``pipelined``. It can still hold back the next batch, by returning a
+        coroutine from ``append`` instead of a future. A declaration does not cover an ``append`` that overrides the
+        declaring class's. Without a declaration, a store is pipelined unless its ``append`` is an ``async def``.
+        """
+        if "pipelined" in _first_definition(self._store, "pipelined", "append"):
+            return bool(self._store.pipelined)
+        return not iscoroutinefunction(self._store.append)
+
+    @property
+    def identity(self) -> int:
+        """The identity of the journal that this one is a copy of, or 0. Known once the store is open."""
+        return getattr(self._store, "identity", 0)
+
+    @property
+    def recent(self) -> EventReader:
+        """Reads of a stream that may leave out archived events. The store itself, if it overrides these reads."""
+        is_plain = "is_composed" in _first_definition(self._store, "read_stream", "read_events")
+        own: EventReader | None = _own(self._store, "recent") if is_plain else None
+        return self._store if own is None else own
+
+    @property
+    def scan(self) -> StreamScan | None:
+        """The listing that includes deleted streams. Absent if it would bypass an override of ``streams``."""
+        part: StreamScan | None = _shortcut(self._store, "scan", "scan_streams", "streams")
+        return part
+
+    @property
+    def bulk(self) -> BulkReads | None:
+        """The bulk reads. Absent if they would bypass an override of ``find_key`` or ``read_stream``."""
+        part: BulkReads | None = _shortcut(self._store, "bulk", "find_keys", "find_key", "read_stream")
+        return part
+
+    @property
+    def removals(self) -> Removals | None:
+        """The operations behind deletion and retention. A store declares them with ``removes_records``."""
+        return self._store if getattr(self._store, "removes_records", False) else None
+
+    @property
+    def removed_ids(self) -> RemovedIds | None:
+        """The counts of removed run ids. A flat store declares them with ``counts_removals``."""
+        own: RemovedIds | None = _own(self._store, "removed_ids")
+        return self._store if own is None and getattr(self._store, "counts_removals", False) else own
+
+    @property
+    def gap_tables(self) -> GapTables | None:
+        """The tables in which the gaps of archived records are packed."""
+        part: GapTables | None = _own(self._store, "gap_tables")
+        return part
+
+    @property
+    def inbox(self) -> Inbox | None:
+        """The table into which other programs insert commands."""
+        part: Inbox | None = _released(self._store, "inbox", Inbox, "read_inbox")
+        return part
+
+    @property
+    def standby(self) -> Standby | None:
+        """The standby servers of the database."""
+        part: Standby | None = _released(self._store, "standby", Standby, "standby_state")
+        return part
+
+    @property
+    def read_only(self) -> bool:
+        """True if the store only reads, so that its server may be a standby."""
+        standby = self.standby
+        return standby is not None and standby.read_only
+
+    @property
+    def maintenance(self) -> Maintenance | None:
+        """The operations that find, migrate and copy a durable journal."""
+        part: Maintenance | None = _released(self._store, "maintenance", Maintenance, "read_rows")
+        return part
+
+    @property
+    def local_file(self) -> LocalFile | None:
+        """The database file, if the store is one file on this machine."""
+        part: LocalFile | None = _released(self._store, "local_file", LocalFile, "outdated_schema")
+        return part
+
+    @property
+    def archive(self) -> ArchiveReader | None:
+        """The reader of archived records, with its index. Each ``open`` may create a new one."""
+        flat: Any = getattr(self._store, "archive", None)
+        # A user's store may use the name for something else.
+        part: ArchiveReader | None = flat if hasattr(flat, "loader") else _own(self._store, "archive")
+        return part
+
+    @property
+    def browser(self) -> Browser | None:
+        """The store's own searches, once it is open. ``browser_of`` supplies a substitute if they are absent."""
+        flat = getattr(self._store, "browser", None)
+        part: Browser | None = _own(self._store, "browser") if flat is None else flat()
+        return part
+
+
+class _StandardNames:
+    """Offers a store's flat methods under the names that ``Outbox``, ``Members`` and ``Schemas`` give them."""
+
+    __slots__ = ("_store",)
+
+    def __init__(self, store: Any) -> None:
+        self._store = store
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, FLAT_NAMES.get(name, name))
+
+    async def list_members(self) -> list[Presence]:
+        members = _shortcut(self._store, "members", "list_members", "announce")
+        # The released protocol has no such read. A heartbeat without a name adds no member, and returns them all.
+        found: list[Presence] = await (self._store.announce("", b"") if members is None else members.list_members())
+        return found
+
+
+def _own(store: Any, part: str) -> Any:
+    """Return a part of a composed store, also through a ``__getattr__`` proxy. Return ``None`` for a flat store."""
+    return getattr(store.own_parts, part) if getattr(store, "is_composed", False) is True else None
+
+
+def _released(store: Any, part: str, protocol: type, method: str) -> Any:
+    """Return an optional part whose methods are released as flat ones: the store itself, if it has these methods."""
+    own = _own(store, part)
+    is_flat = isinstance(store, protocol) if own is None else hasattr(store, method)
+    return store if is_flat else own
+
+
+def _shortcut(store: Any, part: str, method: str, *replaced: str) -> Any:
+    """Return the object whose ``method`` does the work of the ``replaced`` flat methods in a better way.
+
+    Return ``None`` if a subclass, a monkeypatch or a proxy supplies one of the replaced methods, because the shortcut
+    would bypass that code.
+    """
+    namespace = _first_definition(store, method, *replaced)
+    if method in namespace:
+        return store
+    return _own(store, part) if "is_composed" in namespace else None
+
+
+def _first_definition(store: object, *names: str) -> Mapping[str, object]:
+    """Return the namespace, of the instance or of one of its classes, that first defines any of these names."""
+    for owner in (store, *type(store).__mro__):
+        namespace: Mapping[str, object] = getattr(owner, "__dict__", {})
+        if not namespace.keys().isdisjoint(names):
+            return namespace
+    return {}

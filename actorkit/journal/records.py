@@ -1,0 +1,656 @@
+"""The data that passes between the runtime and a store: appends, their results, and the results of reads.
+
+Some released names differ from the manual's terms. A *lane* is a channel, to *settle* is to acknowledge, a *refused*
+call is a rejected one, a *form* is an event schema, and the *origin* of a stream is a stream start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from actorkit._util.deprecation import RemovedAttribute
+from actorkit.errors import JournalCorrupt
+
+__all__ = [
+    "ANY",
+    "DELETED_TYPE",
+    "OUTCOME_MAX_BYTES",
+    "UNDECIDED",
+    "Acquired",
+    "Append",
+    "AppendResult",
+    "Appended",
+    "AskedKey",
+    "Backlog",
+    "Capabilities",
+    "Conflict",
+    "Due",
+    "DuePage",
+    "EventForm",
+    "EventPage",
+    "Feature",
+    "Fenced",
+    "Gap",
+    "GapPage",
+    "GapRow",
+    "Gone",
+    "Held",
+    "IdPage",
+    "Lane",
+    "NewEvent",
+    "PendingOrigin",
+    "PendingRow",
+    "Posted",
+    "Presence",
+    "Recorded",
+    "Refused",
+    "RefusedCall",
+    "Reminder",
+    "Removal",
+    "Row",
+    "RunEntry",
+    "RunNote",
+    "RunSearch",
+    "ScannedStream",
+    "Sending",
+    "Settlement",
+    "ShardStatus",
+    "Skimmed",
+    "StandbyState",
+    "StoredEvent",
+    "StoredForms",
+    "StoredSnapshot",
+    "StreamOrigin",
+    "StreamRow",
+    "StreamStart",
+    "Taken",
+]
+
+
+# ------------------------------------------------------------------------------------------------------------ the store
+
+
+class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
+    """The differences between stores. Check these instead of the store's class."""
+
+    durable: bool
+    """True if an acknowledged append survives the end of the process."""
+    multi_process: bool
+    """True if several processes may open the same store."""
+    gapless_positions: bool
+    """True if positions within a shard have no holes; else they only grow."""
+    multi_stream_atomic: bool
+    """True if one batch is one transaction, so that its appends become visible together."""
+    payload_max_bytes: int
+    """The largest payload, metadata, outcome, call or refusal; an append with a larger one is ``Refused``."""
+
+
+Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
+"""A way to use a journal that an earlier release would misread: 0.2.0 for ``packing``, and 0.1.1 for all."""
+
+
+Row: TypeAlias = tuple[Any, ...]
+"""A row as all engines have it."""
+
+
+# -------------------------------------------------------------------------------------------------------------- appends
+
+
+class NewEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """An event that is to be stored."""
+
+    type: str
+    version: int
+    payload: bytes
+
+
+class Sending(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A message in the outbox. It is redelivered until an append of the receiver settles it.
+
+    Its number is `position of the append's last record << 12 | index in Append.sends`, so the numbers in a lane
+    increase.
+    """
+
+    target: str
+    """The receiving stream; may be the sender itself."""
+    call: bytes
+    """The call that the receiver is to handle; opaque to the store."""
+
+
+class Reminder(NamedTuple):
+    """Sets the stream's reminder of that name, in place of an earlier one of the same name."""
+
+    name: str
+    at_us: int
+    """The time when it is due: microseconds since 1970 UTC. 0 deletes the reminder of that name, if there is one."""
+    call: bytes = b""
+    """The call that the stream is to handle then; opaque to the store."""
+
+
+class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The message or reminder that an append acknowledges. The append deletes its row, and fails if there is none."""
+
+    sender: str
+    """The stream that has sent the message; for a reminder the appending stream itself."""
+    number: int
+    """The message's number, or the reminder's `at_us`, so that a rescheduled reminder is not deleted."""
+    name: str | None = None
+    """The reminder's name, or `None` for a message."""
+    refusal: bytes | None = None
+    """If set, the receiver rejected the call. The store keeps the call with this value, for `read_refused`."""
+
+
+class Lane(NamedTuple):
+    """Sets the next delivery attempt for the messages from the appending stream to `target`, if there are any.
+
+    Only the owner of the sender's shard sets it. A lane whose messages were all handled needs none.
+    """
+
+    target: str
+    at_us: int
+    tries: int
+    """The number of failed attempts."""
+
+
+class RunNote(NamedTuple):
+    """The new row of the appending workflow run in the table of runs. It replaces the previous row."""
+
+    phase: str
+    """The run's phase: at most 256 characters, like ``step``."""
+    active: bool
+    """Whether the shard's owner must execute the run. False if the run is waiting or has finished."""
+    step: str = ""
+    """The step that it waits for, as ``Wallet.hold``."""
+    tries: int = 0
+    """The number of failed attempts of the step."""
+    why: str = ""
+    """Why the run is not progressing, in words; at most 4,096 characters."""
+
+
+class EventForm(NamedTuple):
+    """The schema of the stored events with one name and version, in one entity type.
+
+    It can also be the signature of a method. The name then starts with a dot, and the version is 0.
+    """
+
+    type: str
+    """The entity type."""
+    event: str
+    version: int
+    form: str
+    """Opaque to the store. One event may have several, since not every change needs a new version."""
+    release: int
+    """The number of the program that has stored it first, as ``enter_release`` gives it."""
+
+
+class StreamOrigin(NamedTuple):
+    """Says that an event of the append replaces all earlier ones of its stream. See ``actorkit.journal.removal``."""
+
+    sequence: int
+    deletes: bool
+    """True if the stream's snapshots, its reminders and its row in the table of runs are deleted. That happens after
+    the append's settlement, and before its own reminders and its note are stored."""
+
+
+ANY: Final = -1
+"""The value of `Append.expected` that skips the sequence check. Only for appends without events."""
+
+
+class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The records, messages and reminders of one command on one stream. They are stored atomically.
+
+    Each event is a record. Without events, an outcome and messages share one record that has no sequence. Reminders,
+    lanes, a settlement and a run's row create no record.
+    """
+
+    shard: int
+    epoch: int
+    """The shard's epoch, from 1: an append under epoch 0 is always fenced, also in a shard that was never acquired."""
+    stream: str
+    expected: int
+    """The stream's sequence before this append; 0 for a stream without events. ``ANY``: it is not checked."""
+    events: tuple[NewEvent, ...]
+    time_us: int
+    """The records' time, in microseconds since 1970 UTC.
+
+    An event or an outcome is never older than the stream's previous event. An append of messages alone has the node's
+    wall time, because the messages are due then.
+    """
+    metadata: bytes
+    """The origin of the append: who caused it. Opaque to the store, kept with each event."""
+    key: str | None = None
+    """The command's idempotency key, under which ``find_key`` finds its record; scoped to the stream."""
+    outcome: bytes | None = None
+    """The outcome of the command; opaque to the store, kept with the last event or as a record of its own."""
+    sends: tuple[Sending, ...] = ()
+    """At most 4,096 messages. A new lane is due at `time_us`. An existing lane keeps its due time, so new messages wait
+    behind ones that are being retried.
+    """
+    reminders: tuple[Reminder, ...] = ()
+    """Set or deleted in this order, after the settlement: a reminder's own append may set it again."""
+    settles: Settlement | None = None
+    """The message or reminder that the append acknowledges. Only the receiver's shard is fenced, not the sender's."""
+    lanes: tuple[Lane, ...] = ()
+    """The next delivery attempts of lanes, applied after the rest of this append."""
+    forms: tuple[EventForm, ...] = ()
+    """The schemas of its events that may not be stored yet. A stored schema is not changed."""
+    run: RunNote | None = None
+    """The stream's new row in the table of runs, or `None` to leave it unchanged."""
+    origin: StreamOrigin | None = None
+    """Only for a ``RemovalStore``, and only after ``use_feature``."""
+
+
+class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The append is stored and durable.
+
+    `position` is that of its last record, or the head of the shard's log if it created no record.
+    """
+
+    position: int
+    first_in_lanes: bool = False
+    """True if each of its messages is the first of its lane, so that they can be delivered without being read."""
+
+
+class Fenced(msgspec.Struct, frozen=True, gc=False):
+    """The append was not stored, because the shard has another epoch."""
+
+    epoch: int
+
+
+class Conflict(msgspec.Struct, frozen=True, gc=False):
+    """The append was not stored, because the stream's sequence is not the expected one."""
+
+    sequence: int
+
+
+class Gone(msgspec.Struct, frozen=True, gc=False):
+    """The append was not stored, because the message or reminder that it settles was already handled."""
+
+
+class Refused(msgspec.Struct, frozen=True, gc=False):
+    """The append was not stored and never can be, for example because it is too large."""
+
+    why: str
+
+
+AppendResult: TypeAlias = Appended | Fenced | Conflict | Gone | Refused | JournalCorrupt
+"""The result of one append. `JournalCorrupt` is returned here, not raised: the append was not stored, because the
+stored data is inconsistent.
+"""
+
+
+# ----------------------------------------------------------------------------------------------------- reads of the log
+
+
+class Recorded(msgspec.Struct, frozen=True, gc=False):
+    """A record as it was read."""
+
+    shard: int
+    position: int
+    stream: str
+    sequence: int
+    """0 for an outcome or messages without events."""
+    type: str
+    """Empty where ``sequence`` is 0."""
+    version: int
+    payload: bytes
+    time_us: int
+    epoch: int
+    metadata: bytes
+    key: str | None
+    outcome: bytes | None
+
+
+StoredEvent: TypeAlias = tuple[int, str, int, bytes, int]
+"""The parts of an event that a replay needs, and nothing else: sequence, type, version, payload, time in
+microseconds."""
+
+
+class EventPage(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive events of one stream, in columns, for replay."""
+
+    sequences: Sequence[int]
+    """The events' sequence numbers, ascending."""
+    kinds: Sequence[tuple[str, int]]
+    """Type and version of each event."""
+    payloads: Sequence[bytes]
+    time_us: int
+    """The time of the last event; 0: there is none."""
+    more: bool
+    """True if there may be events after these. An empty page is the end."""
+
+    @classmethod
+    def of(cls, events: Sequence[StoredEvent], *, more: bool = False) -> EventPage:
+        """Builds a page from `events`. `more` says whether further events may follow."""
+        return cls(
+            [event[0] for event in events],
+            [event[1:3] for event in events],
+            [event[3] for event in events],
+            events[-1][4] if events else 0,
+            more,
+        )
+
+
+class StreamStart(msgspec.Struct, frozen=True, gc=False):
+    """The answer of ``read_starts`` for one stream."""
+
+    events: EventPage | None
+    """The stream's first events, or `None` if it must be recovered separately because it has a snapshot or did not
+    fit."""
+    keyed: bool
+    """True if it has any record with a key."""
+
+
+AskedKey: TypeAlias = tuple[str, str, int]
+"""The arguments of one ``find_key``: stream, key and ``since_us``."""
+
+
+UNDECIDED: Final = b""
+"""The answer for a key that must be looked up with ``find_key``."""
+
+
+OUTCOME_MAX_BYTES: Final = 4096
+"""The largest outcome that ``find_keys`` returns."""
+
+
+class Skimmed(NamedTuple):
+    """The times and the metadata of some events, each in any order."""
+
+    times_us: list[int]
+    metadata: bytes
+    """The metadata of all events, concatenated."""
+
+
+DELETED_TYPE: Final = "actorkit.Deleted"
+"""The type of the event that deletes an entity."""
+
+
+class ScannedStream(NamedTuple):
+    """A stream, and what listings and cleanup need to know of it."""
+
+    stream: str
+    is_deleted: bool = False
+    """True if its newest event is a deletion."""
+    has_leftovers: bool = False
+    """True if it is deleted or has no events, and the database has a record of it without a sequence."""
+
+
+# ----------------------------------------------------------------------------------------------------- outbox and inbox
+
+
+class Due(msgspec.Struct, frozen=True, gc=False):
+    """A reminder whose time has come, or a lane whose messages are to be delivered."""
+
+    shard: int
+    stream: str
+    name: str
+    """The reminder's name, or the lane's target."""
+    lane: bool
+    at_us: int
+    tries: int
+    """The lane's failed attempts; 0 for a reminder."""
+    calls: tuple[tuple[int, bytes], ...]
+    """Pairs of number and call. For a lane, its first messages in order: at most 64, and at most 1 MiB unless the first
+    alone is larger. For a reminder, its one call, numbered by its `at_us`.
+    """
+
+
+class DuePage(msgspec.Struct, frozen=True, gc=False):
+    """One page of the lanes and reminders that are due."""
+
+    items: list[Due]
+    next_us: dict[int, int]
+    """For each requested shard, the earliest due time of anything that was neither returned nor skipped. If that is not
+    after `until_us`, more can be read at once.
+    """
+
+
+class RefusedCall(msgspec.Struct, frozen=True, gc=False):
+    """A message or reminder that its receiver rejected, kept for operators."""
+
+    id: int
+    """A number that grows with each refused call."""
+    sender: str
+    target: str
+    """The receiving stream; for a reminder the same as ``sender``."""
+    call: bytes
+    refusal: bytes
+    time_us: int
+    """The time of the append that refused it."""
+
+
+class Posted(NamedTuple):
+    """A command that another program has inserted in a transaction of its own."""
+
+    number: int
+    """Grows within a transaction; transactions become visible in any order."""
+    type: str
+    id: str
+    command: str
+    arguments: str
+    """A JSON object."""
+    fault: str = ""
+    """The reason why the row cannot be read as it was meant, if there is one. The texts are then escaped."""
+
+
+class Taken(NamedTuple):
+    """A posted command as a message."""
+
+    number: int
+    shard: int
+    stream: str
+    call: bytes
+    refusal: bytes | None
+    """Set: it can never be delivered, and is kept among the refused ones."""
+
+
+# ------------------------------------------------------------------------------------------ snapshots, runs and schemas
+
+
+class StoredSnapshot(msgspec.Struct, frozen=True, gc=False):
+    """A stream's serialized state after one of its events. Deleting it loses no data."""
+
+    stream: str
+    sequence: int
+    time_us: int
+    payload: bytes
+
+
+class RunEntry(msgspec.Struct, frozen=True, gc=False):
+    """A row of the table of runs: the run's latest note, with the times of its first and latest notes."""
+
+    stream: str
+    phase: str
+    step: str
+    tries: int
+    why: str
+    begun_us: int
+    """``time_us`` of the append that has made the row."""
+    changed_us: int
+    """``time_us`` of the last append with a note."""
+
+
+class StoredForms(msgspec.Struct, frozen=True, gc=False):
+    """The schemas of all stored events, except forgotten ones, and the releases that recorded them."""
+
+    forms: list[EventForm]
+    releases: dict[str, int]
+    """The numbers of programs, by their digests."""
+
+
+# ----------------------------------------------------------------------------------------- members, leases and standbys
+
+
+class Presence(msgspec.Struct, frozen=True, gc=False):
+    """A member's latest heartbeat."""
+
+    member: str
+    """Identifies one incarnation of one node."""
+    number: int
+    """Grows in the order in which members have joined."""
+    beats: int
+    """The number of heartbeats that the member has sent."""
+    record: bytes
+    """The member's description of itself; opaque to the store."""
+
+
+class Acquired(msgspec.Struct, frozen=True, gc=False):
+    """The shard is the caller's, under a new epoch. ``head`` is the position of its newest record."""
+
+    shard: int
+    epoch: int
+    head: int
+
+
+class Held(msgspec.Struct, frozen=True, gc=False):
+    """The shard belongs to another member. If `owner` is empty, the caller is not a member and cannot acquire
+    shards."""
+
+    shard: int
+    epoch: int
+    owner: str
+
+
+class ShardStatus(msgspec.Struct, frozen=True, gc=False):
+    """One shard's record: which member owns it (empty: none), its epoch, the position of its newest record."""
+
+    shard: int
+    owner: str
+    epoch: int
+    head: int
+
+    if not TYPE_CHECKING:
+        remaining_s = RemovedAttribute(
+            since="0.1.1", advice="a shard stays with its owner for as long as that is in ActorSystem.members"
+        )
+
+
+class StandbyState(NamedTuple):
+    """Whether a journal requires a standby, and whether it has one."""
+
+    required: bool = False
+    connected: int = 0
+    """The number of synchronous standbys that are connected. Counted only if one is required."""
+    problem: str = ""
+    """Why the requirement stops all commands at the moment, with the remedy; empty if it does not."""
+
+
+# -------------------------------------------------------------------------------------------------------------- removal
+
+
+class Gap(NamedTuple):
+    """The positions ``first`` to ``last`` of a shard, whose records were removed."""
+
+    shard: int
+    first: int
+    last: int
+    epoch: int
+    """The epoch under which the records were written. It tells two logs apart that diverged in a fail-over."""
+
+
+class PendingOrigin(NamedTuple):
+    """An origin whose earlier records have not been removed yet."""
+
+    time_us: int
+    stream: str
+    sequence: int
+
+
+class Removal(NamedTuple):
+    """Records of one stream that are removed together or not at all."""
+
+    shard: int
+    epoch: int
+    """The shard's current epoch. Under any other, nothing is removed."""
+    stream: str
+    origin_position: int
+    """The position of the origin that makes the records needless. For expired outcomes, that of one of them."""
+    gaps: tuple[Gap, ...]
+    """The positions of the records, as ``gaps_of`` gives them."""
+    until: int
+    """The sequence up to which the stream has no events afterwards. Its snapshots and origins up to there go too."""
+    completes: bool = False
+    """True if nothing is left before the origin, which is then no longer pending."""
+    whole: bool = False
+    """True if these are the stream's last records. The stream goes, and the shard's head advances by one position,
+    which is a gap. That makes every appender look up the shard's streams again."""
+
+
+class GapRow(NamedTuple):
+    """A row of the table ``gap``."""
+
+    last: int
+    first: int
+    epoch: int
+
+
+class GapPage(NamedTuple):
+    """A row of the table ``gap_page``. Bit ``n`` of the little-endian ``bits`` is set if ``first + n`` is removed."""
+
+    first: int
+    epoch: int
+    bits: bytes
+
+
+class IdPage(NamedTuple):
+    """The counts of a range of fingerprints. Every journal has a page whose ``first`` is 0."""
+
+    first: int
+    version: int
+    base: int
+    """The count of an id without an entry. It is 1 if the journal has removed runs before it counted them."""
+    entries: bytes
+
+
+# ------------------------------------------------------------------------------------------------------------- browsing
+
+
+class StreamRow(NamedTuple):
+    """A stream and its newest event. A stream without events has the sequence 0."""
+
+    stream: str
+    sequence: int
+    event: str
+    time_us: int
+
+
+class PendingRow(NamedTuple):
+    """A reminder, or a message that has not been delivered."""
+
+    is_message: bool
+    stream: str
+    """The stream that has set the reminder or sent the message."""
+    name: str
+    """The reminder's name, or the message's target."""
+    due_us: int
+    tries: int
+    call: bytes
+
+
+class Backlog(NamedTuple):
+    """The size of the outbox."""
+
+    messages: int
+    overdue_reminders: int
+    failing_channels: int
+    """Pairs of sender and receiver whose last delivery has failed."""
+
+
+class RunSearch(NamedTuple):
+    """A filter on the table of runs. ``None`` and an empty tuple match everything."""
+
+    workflow: str | None = None
+    phases: tuple[str, ...] = ()
+    step: str | None = None
+    id_contains: str = ""
+    since_us: int = 0
+    before: tuple[int, str] = ((1 << 63) - 1, "")
+    """Only runs whose start time and stream sort before this pair."""
+
+    def includes(self, workflow: str, phase: str, step: str) -> bool:
+        """True if runs of this workflow, phase and step can match."""
+        is_in_phase = not self.phases or phase in self.phases
+        return is_in_phase and self.workflow in (None, workflow) and self.step in (None, step)
