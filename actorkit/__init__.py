@@ -7,10 +7,12 @@ The packages form layers, and each imports only those below it. `.importlinter` 
 `docs/explanation/architecture.md` explains them.
 """
 
+import sys as _sys
 from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
-from actorkit._compat import install as _install  # noqa: F401  # pyright: ignore[reportUnusedImport]
+from actorkit._compat.modules import OldModuleFinder as _OldModuleFinder
+from actorkit._util import deprecation as _deprecation
 from actorkit._util.gc_tuning import tune_gc
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
@@ -44,7 +46,7 @@ from actorkit.persistence.state import State, applies
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
-from actorkit.sharding.following import EventEnvelope
+from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.hooks import StepAttempt, StepHook, step_hook
@@ -59,7 +61,17 @@ if TYPE_CHECKING:
     from actorkit.schedules import Cron, Schedule
 else:
     _LAZY = {"Debounce": "limits", "Limit": "limits", "Rule": "limits", "Cron": "schedules", "Schedule": "schedules"}
-    _deprecated_name = globals()["__getattr__"]  # installed by _compat
+    _deprecated_name = _deprecation.deprecated_names(
+        __name__,
+        {
+            name: _deprecation.DeprecatedName(f"actorkit._compat.{module}:{name}", "0.2.0", advice)
+            for module, name, advice in (
+                ("cluster", "ClusterEvent", "use ActorSystem.follow_members()"),
+                ("cluster", "ClusterNode", "pass listen=, advertise=, tls=, labels= and owns= to ActorSystem"),
+                ("system", "Message", "call the handler on a reference from ActorSystem.get()"),
+            )
+        },
+    )
 
     def __getattr__(name: str) -> object:
         if name not in _LAZY:
@@ -70,7 +82,9 @@ else:
         return sorted({*globals(), *_LAZY})
 
 
-__version__ = "0.2.0"
+_sys.meta_path.append(_OldModuleFinder())
+
+__version__ = "0.3.0"
 
 __all__ = [
     "Actor",

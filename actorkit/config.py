@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
+from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.actor.settings import ActorSettings
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.settings import WriterSettings
@@ -42,3 +45,10 @@ class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Membership and failure detection."""
     workflows: WorkflowSettings = WorkflowSettings()
     """Workflow execution."""
+
+
+if not TYPE_CHECKING:
+    _ADVICE = "pass listen=, advertise=, tls=, labels= and owns= to ActorSystem"
+    __getattr__ = deprecated_names(
+        __name__, {"ClusterNode": DeprecatedName("actorkit._compat.cluster:ClusterNode", "0.2.0", _ADVICE)}
+    )

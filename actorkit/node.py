@@ -6,7 +6,17 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from types import TracebackType
@@ -15,13 +25,18 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 import structlog
 
 from actorkit import logs
+from actorkit._compat.cluster import ClusterEvent, ClusterNode, EventStream, EventStreams
+from actorkit._compat.singletons import INSTEAD_OF_SINGLETONS, SINGLETON_ID, start_singleton, started_handler
+from actorkit._compat.system import Message, ask, systems
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
+from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprecated
 from actorkit._util.forks import this_process
 from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
+from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.call_context import detached
 from actorkit.cluster.member import Member
 from actorkit.clustering import Clustering
@@ -53,14 +68,16 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
-from actorkit.sharding.following import EventEnvelope, Following
+from actorkit.sharding.event_envelope import EventEnvelope
+from actorkit.sharding.following import Following
 from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
-from actorkit.workflow.ends import Ends
+from actorkit.workflow.end_watcher import EndWatcher
+from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.host import RunHost
-from actorkit.workflow.listening import Listening
+from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.listing import RunListing
 from actorkit.workflow.retention import Retention
 from actorkit.workflow.versions import Versions
@@ -162,6 +179,9 @@ class ActorSystem:
         transport: Replaces the network transport between nodes.
         on_fatal: Called when the store has failed in a way that the process must not survive. The default exits the
             process with status 70.
+        singletons: Deprecated since 0.2.0. Use an entity with a fixed id whose command sets its own reminder.
+        cluster: Deprecated since 0.2.0. Pass `listen`, `advertise`, `tls`, `labels` and `owns`.
+        on_downed: Deprecated since 0.2.0, and never called.
 
     Raises:
         ConfigurationError: The journal URL or a schedule is invalid.
@@ -190,12 +210,30 @@ class ActorSystem:
         randomness: Randomness | None = None,
         transport: Transport | None = None,
         on_fatal: Callable[[JournalFailed], None] = exit_process,
+        singletons: Sequence[type[Any]] = (),
+        cluster: ClusterNode | None = None,
+        on_downed: Callable[[str], None] | None = None,
     ) -> None:
+        if cluster is not None:
+            advice = "nodes find each other through the journal; pass listen=, advertise=, tls=, labels= and owns="
+            warn_deprecated("ActorSystem(cluster=...)", since="0.2.0", advice=advice)
+            listen, advertise, tls = listen or cluster.remoting, advertise or cluster.advertise, tls or cluster.tls
+            labels, owns = cluster.all_labels if labels is None else labels, owns and cluster.weight > 0
+        if on_downed is not None:
+            advice = "it is never called, because an excluded node joins again"
+            warn_deprecated("ActorSystem(on_downed=...)", since="0.2.0", advice=advice)
+        if singletons:
+            warn_deprecated("ActorSystem(singletons=...)", since="0.2.0", advice=INSTEAD_OF_SINGLETONS)
+            for cls in singletons:
+                started_handler(cls)
+        systems.add(self)
+        self._singletons = tuple(dict.fromkeys(singletons))
+        self._event_streams: EventStreams | None = None
         self._clock = clock or SystemClock()
         self._randomness = randomness or SystemRandomness()
         self.store: Store = journal_from_url(journal) if isinstance(journal, str) else journal
         self._wanted_shards = shards
-        self._entities = tuple(dict.fromkeys(entities))
+        self._entities = tuple(dict.fromkeys((*entities, *singletons)))
         self.settings = settings
         self._overrides = overrides_by_dependency(dependencies)
         self._schedules = None if schedules is None else _declarations(schedules)
@@ -256,7 +294,7 @@ class ActorSystem:
         `await system.retention.sweep()` does so at once, in the shards that this node serves. Just after the start it
         serves none, so first await `system.served()`.
         """
-        self._ends: Ends
+        self._ends: EndWatcher
         self._following: Following
         self.clustering: Clustering
         """This node's membership and connections. For advanced use."""
@@ -295,6 +333,8 @@ class ActorSystem:
             with detached():
                 await self._start(opened)
             self._open = opened.pop_all()
+        for cls in self._singletons:
+            start_singleton(self.region, cls)
 
     async def _start(self, opened: AsyncExitStack) -> None:
         forms = self._forms = await self._open_store(opened)
@@ -392,15 +432,27 @@ class ActorSystem:
     def _start_region(self, forms: KnownSchemas, features: JournalFeatures) -> EntityServices:
         region = self.region = Region(
             self.node,
-            self.settings.sharding,
-            taken_over=self.read_model.taken_over,
-            served=self._served,
-            evicted=lambda shard: self.runner.evicted(shard),
+            self.clustering.cluster,
+            self.clustering.remoting,
+            store=self.store,
+            writer=self.writer,
+            snapshots=self.snapshots,
+            views=self.read_model,
+            schemas=forms,
+            features=features,
+            counters=self.counters,
+            clock=self._clock,
+            randomness=self._randomness,
+            settings=self.settings.sharding,
+            persistence=self.settings.persistence,
+            built_in=BUILT_IN_TYPES,
+            fatal=self._fail,
+            system=self,
         )
         self.relay = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
         remoting = self.clustering.remoting
-        listening = Listening(region, self.store, remoting)
-        self._ends = Ends(region, remoting, listening)
+        listening = PartStreamer(region, self.store, remoting)
+        self._ends = EndWatcher(region, remoting, listening)
         self.runner = RunHost(
             region,
             self.store,
@@ -411,37 +463,22 @@ class ActorSystem:
             overrides=self._overrides,
         )
         versions = Versions(self.clustering.cluster, self._types_at_start())
-        services = EntityServices(
-            loop=asyncio.get_running_loop(),
-            clock=self._clock,
-            randomness=self._randomness,
-            store=self.store,
-            writer=self.writer,
-            settings=self.settings.persistence,
-            drives=self.region.drives,
-            begin_task=self.region.begin_task,
-            snapshots=self.snapshots,
-            publish=self.read_model.publish,
-            decided=self._decided,
+        region.provide(RunEnvironment(self.runner.live_run, versions.of_new_run, versions.has_old_owners))
+        region.subscribe(
+            served=self._served,
+            evicted=self.runner.evicted,
+            committed=self._decided,
             check_channel=self.relay.check_channel,
-            fatal=self._fail,
-            counters=self.counters,
-            live_run=self.runner.live_run,
-            run_version=versions.of_new_run,
-            has_old_owners=versions.has_old_owners,
-            members=lambda: self.clustering.cluster.members,
-            forms=forms,
-            features=features,
         )
-        region.start(services, self.clustering.cluster, remoting, self.read_model.unread)
-        return services
+        region.start()
+        return region.services
 
     def _start_retention(self, services: EntityServices) -> None:
         """Sweeps the types with ``keep`` that the journal has, and the others from their first use on."""
         self.retention = Retention(self.region, services)
-        self.region.on_register = self.retention.add
+        self.region.subscribe(registered=self.retention.add)
         for name, declared in declared_types(self._entities).items():
-            if declared is not None and (services.forms.has_events(name) or declared.cls in self._entities):
+            if declared is not None and (services.schemas.has_events(name) or declared.cls in self._entities):
                 self.retention.add(declared)
 
     def _served(self, shard: Shard) -> None:
@@ -492,6 +529,9 @@ class ActorSystem:
         self._stage = "it is stopping"
         await self._open.aclose()
         self._stage = "it has stopped"
+        if self._event_streams is not None:
+            self._event_streams.end()
+            self._event_streams = None
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -794,6 +834,45 @@ class ActorSystem:
         """
         self._check_started()
         return self.runtime.spawn(factory, name, mailbox=mailbox)
+
+    # ----------------------------------------------------------------------------------------------------- deprecated
+
+    if not TYPE_CHECKING:
+        singletons = RemovedAttribute(since="0.1.1", advice=INSTEAD_OF_SINGLETONS)
+
+        @property
+        @deprecated("ActorSystem.courier", since="0.3.0", advice="use ActorSystem.relay")
+        def courier(self) -> Relay:
+            return self.relay
+
+        @deprecated("ActorSystem.own_all_shards()", since="0.2.0", advice="use ActorSystem.served()")
+        def own_all_shards(self) -> Awaitable[None]:
+            return self.served()
+
+        @deprecated("ActorSystem.cluster_events()", since="0.2.0", advice="use ActorSystem.follow_members()")
+        def cluster_events(self) -> AsyncIterator[ClusterEvent]:
+            """Without ``cluster=`` or ``listen=``, the stream ends at once."""
+            self._check_started()
+            stream = EventStream(self.settings.cluster.events_max, lambda: self.members)
+            if self._listen and self._stage != "it has stopped":
+                self._event_streams = self._event_streams or EventStreams(self.clustering.cluster)
+                self._event_streams.add(stream)
+            else:
+                stream.end()
+            return stream
+
+        @deprecated("ActorSystem.singleton()", since="0.2.0", advice=f'use system.get(cls, "{SINGLETON_ID}")')
+        def singleton(self, cls: type[Any]) -> Any:
+            if cls not in self._singletons:
+                raise ConfigurationError(
+                    f"{cls.__qualname__} is not a singleton. Pass it in ActorSystem(singletons=[...])."
+                )
+            return self.get(cls, SINGLETON_ID)
+
+        @deprecated("ActorSystem.ask()", since="0.2.0", advice="use getattr(system.get(cls, id), handler)(*arguments)")
+        def ask(self, message: Message) -> Awaitable[Any]:
+            self._check_started()
+            return ask(self.region, message)
 
 
 @contextmanager

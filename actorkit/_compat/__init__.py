@@ -1,9 +1,11 @@
-"""Names and arguments of earlier releases. Each one emits a ``DeprecationWarning`` that names its replacement.
+"""The implementation of deprecated features that are too large to stand beside their replacement.
 
-``docs/how-to/upgrade-actorkit.md`` lists them for users.
-Start reading at ``install``, which the ``actorkit`` package imports.
-It attaches the deprecated members to the current classes, so those classes stay free of them and type checkers report
-their use. The core imports only ``declarations``, ``effects`` and ``settings``, which import no other package.
+Nothing here changes another class or module. Each deprecation is declared where it applies, with the helpers in
+``actorkit._util.deprecation``, and calls into this package.
 
-The testing kit and the command line are imported on demand, so each has its own ``_compat`` module.
+- ``cluster``: ``ClusterNode``, and the events of ``ActorSystem.cluster_events()``.
+- ``errors``: exceptions that are never raised.
+- ``modules``: the modules that have no file in this release.
+- ``singletons``: ``ActorSystem(singletons=...)``.
+- ``system``: ``Message`` and ``ActorSystem.ask()``.
 """

@@ -1,28 +1,28 @@
-"""The former cluster API: ``ClusterNode``, the stream of membership events, and retired attributes of members."""
+"""The deprecated cluster API of 0.1.0: ``ClusterNode``, and the events that ``ActorSystem.cluster_events()`` yields."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from enum import IntEnum
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Final, Self
 from weakref import WeakSet
 
 import msgspec
 
-from actorkit._compat.patching import Constant, extend
-from actorkit._compat.warning import deprecated
-from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, MemberChange, Status, changes
+from actorkit.cluster.retired import ROLES_LABEL, FinalStatus
 from actorkit.remoting.tls import TlsContexts
 
-ROLES_LABEL: Final = "roles"
-_ONLY_LIVING: Final = "a member that is gone is simply missing from ActorSystem.members"
+if TYPE_CHECKING:
+    from actorkit.cluster.cluster import Cluster
 
 
 class ClusterNode(msgspec.Struct, frozen=True, kw_only=True):
-    """Deprecated: pass ``listen``, ``advertise``, ``tls``, ``labels`` and ``owns`` to ``ActorSystem``."""
+    """Deprecated: pass ``listen``, ``advertise``, ``tls``, ``labels`` and ``owns`` to ``ActorSystem``.
+
+    ``seeds``, ``cluster`` and ``secret`` are ignored, because the journal replaces them.
+    """
 
     remoting: str = "127.0.0.1:9080"
     advertise: str | None = None
@@ -34,73 +34,10 @@ class ClusterNode(msgspec.Struct, frozen=True, kw_only=True):
     weight: float = 1.0
     labels: dict[str, str] = {}
 
-    def options(self) -> dict[str, Any]:
-        """Return the arguments of ``ActorSystem`` that mean the same. The journal replaces seeds, name and secret."""
-        labels = {ROLES_LABEL: ",".join(self.roles), **self.labels} if self.roles else self.labels
-        owns = self.weight > 0
-        return {"listen": self.remoting, "advertise": self.advertise, "tls": self.tls, "labels": labels, "owns": owns}
-
-
-class Reachability(IntEnum):
-    """Deprecated: use ``Member.reachable``."""
-
-    REACHABLE = 0
-    SUSPECT = 1
-    UNREACHABLE = 2
-
-
-class FinalStatus(IntEnum):
-    """The former last values of ``Status``. Only the members in ``MemberLeft`` and ``MemberDown`` have them."""
-
-    LEFT = 3
-    DOWN = 4
-
     @property
-    def gone(self) -> bool:
-        return True
-
-
-@extend(Status)
-class DeprecatedStatus:
-    """Members that are added to ``Status``."""
-
-    LEFT = Constant("Status.LEFT", FinalStatus.LEFT, _ONLY_LIVING)
-    DOWN = Constant("Status.DOWN", FinalStatus.DOWN, _ONLY_LIVING)
-
-    @property
-    def gone(self) -> bool:
-        """Deprecated: always false."""
-        deprecated("Status.gone", _ONLY_LIVING)
-        return False
-
-
-@extend(Member)
-class DeprecatedMember:
-    """Members that are added to ``Member``."""
-
-    @property
-    def gone(self: Any) -> bool:
-        """Deprecated: check whether ``ActorSystem.members`` still has the member."""
-        deprecated("Member.gone", _ONLY_LIVING)
-        return isinstance(self.status, FinalStatus)
-
-    @property
-    def roles(self: Any) -> tuple[str, ...]:
-        """Deprecated: use ``labels``."""
-        deprecated("Member.roles", "use Member.labels")
-        return tuple(filter(None, self.labels.get(ROLES_LABEL, "").split(",")))
-
-    @property
-    def weight(self: Any) -> float:
-        """Deprecated: use ``owns``."""
-        deprecated("Member.weight", "all owning nodes have the same weight; use Member.owns")
-        return float(self.owns)
-
-    @property
-    def reachability(self: Any) -> Reachability:
-        """Deprecated: use ``reachable``."""
-        deprecated("Member.reachability", "use Member.reachable")
-        return Reachability.REACHABLE if self.reachable else Reachability.UNREACHABLE
+    def all_labels(self) -> dict[str, str]:
+        """The labels, with one more that lists the roles."""
+        return {ROLES_LABEL: ",".join(self.roles), **self.labels} if self.roles else self.labels
 
 
 class ClusterEvent(msgspec.Struct, frozen=True):
@@ -147,35 +84,35 @@ class EventsDropped(ClusterEvent, frozen=True):
 
 
 class ClusterFormed(ClusterEvent, frozen=True):
-    """No longer emitted: there are no seeds."""
+    """Never emitted: there are no seeds."""
 
     seeds_heard: int
     seeds: int
 
 
 class JoinRefused(ClusterEvent, frozen=True):
-    """No longer emitted: a node joins the cluster of its journal."""
+    """Never emitted: a node joins the cluster of its journal."""
 
     by: str
     why: str
 
 
 class MajorityLost(ClusterEvent, frozen=True):
-    """No longer emitted: membership needs no majority."""
+    """Never emitted: membership needs no majority."""
 
     visible: int
     voters: int
 
 
 class MajorityGained(ClusterEvent, frozen=True):
-    """No longer emitted: membership needs no majority."""
+    """Never emitted: membership needs no majority."""
 
     visible: int
     voters: int
 
 
 class Downed(ClusterEvent, frozen=True):
-    """No longer emitted: an excluded node joins again by itself."""
+    """Never emitted: an excluded node joins again by itself."""
 
     why: str
 

@@ -1,33 +1,35 @@
-"""Singletons: entities with a fixed id whose command ``started`` is called when a node takes over their shard."""
+"""Deprecated singletons: entities with a fixed id, whose command ``started`` runs when a node takes their shard."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
-
-import structlog
+from typing import TYPE_CHECKING, Any, Final
 
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.ids import PersistenceId
+from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.sharding.region import Region
 
-__all__ = ["SINGLETON_ID", "start_singleton", "started_handler"]
+if TYPE_CHECKING:
+    from actorkit.sharding.region import Region
 
+__all__ = ["INSTEAD_OF_SINGLETONS", "SINGLETON_ID", "start_singleton", "started_handler"]
+
+INSTEAD_OF_SINGLETONS: Final = "use an entity with a fixed id whose command sets its own reminder"
 SINGLETON_ID: Final = "singleton"
 _POLL_S: Final = 0.5
 _RETRY_FIRST_S: Final = 0.1
 _RETRY_MAX_S: Final = 10.0
 
-_log = structlog.get_logger("actorkit.sharding")
+_log = get_logger("actorkit.sharding")
 
 
 def started_handler(cls: type[Any]) -> Handler:
     """Return the command ``started``. Raises ``ConfigurationError`` unless it can be called without arguments."""
     handler = entity_type_of(cls).handlers.get("started")
     problem = f"{cls.__qualname__} cannot be a singleton: give it a command `def started(self) -> None`."
-    if handler is None or handler.kind != "command":
+    if handler is None or not handler.kind.writes:
         raise ConfigurationError(problem)
     try:
         handler.signature.bind((), {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable
 from typing import Final
 
 __all__ = ["LATENCY_BOUNDS_S", "LONG_BOUNDS_S", "Histogram"]
@@ -29,3 +30,10 @@ class Histogram:
     def observe(self, duration_s: float) -> None:
         self.counts[bisect_left(self.bounds, duration_s)] += 1
         self.sum_s += duration_s
+
+    def observe_all(self, durations_s: Iterable[float]) -> None:
+        """Count each of the durations, with one call for a whole batch."""
+        counts, bounds = self.counts, self.bounds
+        for duration_s in durations_s:
+            counts[bisect_left(bounds, duration_s)] += 1
+            self.sum_s += duration_s

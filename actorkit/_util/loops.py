@@ -6,16 +6,12 @@ Elsewhere it would half work: the thing is done, its answer never arrives, and w
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 __all__ = ["check_loop", "elsewhere", "running_loop"]
 
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Returns the loop that runs on this thread, if there is one."""
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
+running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+"""Return the loop that runs on this thread, or ``None``. asyncio exports this C function despite its underscore."""
 
 
 def elsewhere(what: str) -> RuntimeError:

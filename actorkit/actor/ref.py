@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from threading import get_ident
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from actorkit import logs
+from actorkit._util.deprecation import RemovedAttribute
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.actor.dead_letters import Reason
 from actorkit.actor.effects import tell_when_durable
@@ -121,6 +122,9 @@ class ActorRef(Generic[M]):
 
     def __repr__(self) -> str:
         return f"<ActorRef {self.path}>"
+
+    if not TYPE_CHECKING:
+        cell = RemovedAttribute(since="0.1.1", advice="use the reference's tell(), send() and ask()")
 
 
 def _too_early(path: str) -> RuntimeError:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from actorkit import logs
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
+from actorkit._util.deprecation import RemovedAttribute, deprecated
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.cell import Cell, Surroundings
@@ -50,7 +51,7 @@ class ActorRuntime:
         self.dead_letters = DeadLetters(settings.dead_letters_kept)
         # The context of whoever makes the runtime, not of whoever spawns.
         self._surroundings = Surroundings(
-            loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context()
+            loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context(), self
         )
         self._guardian: Cell | None = None
         """Made with the first actor: a system without any has no task for them."""
@@ -124,3 +125,26 @@ class ActorRuntime:
         _, late = await asyncio.wait([cell.task for cell in cells], timeout=_CANCEL_GRACE_S)
         for task in late:
             log.error("an actor ignores its cancellation, or waits for one that does", actor=task.get_name())
+
+    if not TYPE_CHECKING:
+        forget = variables = RemovedAttribute(since="0.1.1", advice="use spawn() and stop()")
+
+        @property
+        @deprecated("ActorRuntime.clock", since="0.2.0", advice="use context.clock")
+        def clock(self) -> Clock:
+            return self._surroundings.clock
+
+        @property
+        @deprecated("ActorRuntime.randomness", since="0.2.0", advice="use context.randomness")
+        def randomness(self) -> Randomness:
+            return self._surroundings.randomness
+
+        @property
+        @deprecated("ActorRuntime.loop", since="0.2.0", advice="use ActorSystem.loop")
+        def loop(self) -> asyncio.AbstractEventLoop:
+            return self._surroundings.loop
+
+        @property
+        @deprecated("ActorRuntime.settings", since="0.2.0", advice="use ActorSystem.settings.actors")
+        def settings(self) -> ActorSettings:
+            return self._surroundings.settings

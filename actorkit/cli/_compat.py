@@ -1,4 +1,4 @@
-"""The former arguments of ``members``, ``shards`` and ``drain``: a node's HTTP address instead of the journal."""
+"""The deprecated form of ``members``, ``shards`` and ``drain``, with a node's HTTP address instead of the journal."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from actorkit._compat.warning import deprecation
-from actorkit.cli import nodes
+from actorkit._util.deprecation import deprecation_message
 from actorkit.cli.opened import print_table, table_of
 from actorkit.operations.members import Shards
 
-__all__ = ["drain", "members", "shards"]
+__all__ = ["also_by_address", "drain_at", "members_at", "shards_at"]
 
 T = TypeVar("T")
 
@@ -96,7 +95,7 @@ class _Node:
             return False
 
 
-async def _members(node: _Node, *, as_json: bool) -> None:
+async def members_at(node: _Node, *, as_json: bool) -> None:
     answer, body = await node.ask("GET", "/cluster/members", _Members)
     if as_json:
         click.echo(body)
@@ -107,7 +106,7 @@ async def _members(node: _Node, *, as_json: bool) -> None:
     print_table(table)
 
 
-async def _shards(node: _Node, *, as_json: bool, every: bool) -> None:
+async def shards_at(node: _Node, *, as_json: bool, every: bool) -> None:
     answer, body = await node.ask("GET", "/cluster/shards", Shards)
     if as_json:
         click.echo(body)
@@ -123,7 +122,7 @@ async def _shards(node: _Node, *, as_json: bool, every: bool) -> None:
     print_table(table)
 
 
-async def _drain(node: _Node, *, wait: bool, within_s: int) -> None:
+async def drain_at(node: _Node, *, wait: bool, within_s: int) -> None:
     await node.ask("POST", "/cluster/drain", _Drain)
     click.echo(f"{node.url} is leaving")
     until_s = time.monotonic() + within_s
@@ -155,8 +154,19 @@ def _authorization(file: Path | None) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"}
 
 
-def _by_address(command: click.Command, former: Callable[..., Awaitable[None]], *former_options: str) -> click.Command:
-    """Let a command take a node's HTTP address instead of ``--journal``; then ``former`` does its work."""
+def also_by_address(
+    former: Callable[..., Awaitable[None]], *former_options: str
+) -> Callable[[click.Command], click.Command]:
+    """Return a decorator that lets a command take a node's HTTP address instead of ``--journal``.
+
+    Given an address, the command warns, and calls ``former`` with the node and the options in ``former_options``.
+    """
+    return lambda command: _by_address(command, former, former_options)
+
+
+def _by_address(
+    command: click.Command, former: Callable[..., Awaitable[None]], former_options: tuple[str, ...]
+) -> click.Command:
     current = command.callback
     assert current is not None
     journal = next(param for param in command.params if param.name == "journal")
@@ -186,7 +196,8 @@ def _by_address(command: click.Command, former: Callable[..., Awaitable[None]], 
         if not (_ADDRESS.fullmatch(node) or _HOST.fullmatch(node)):
             raise click.UsageError("Expected --journal URL, or the HTTP address of a node such as 127.0.0.1:8080.")
         instead = f"actorkit {command.name} {'NAME ' if takes_a_name else ''}--journal URL"
-        click.echo(f"DeprecationWarning: {deprecation('Passing the address of a node', f'use {instead}')}", err=True)
+        warning = deprecation_message("Passing the address of a node", since="0.2.0", advice=f"use {instead}")
+        click.echo(f"DeprecationWarning: {warning}", err=True)
         url, headers = (node if "://" in node else f"http://{node}").rstrip("/"), _authorization(token_file)
         # This form means whichever node has the address. A node takes aiohttp's own name for `drain NAME` of 0.2.0.
         headers["User-Agent"] = "actorkit"
@@ -199,8 +210,3 @@ def _by_address(command: click.Command, former: Callable[..., Awaitable[None]], 
 
     command.callback = dispatch
     return command
-
-
-members: Final = _by_address(nodes.members, _members, "as_json")
-shards: Final = _by_address(nodes.shards, _shards, "as_json", "every")
-drain: Final = _by_address(nodes.drain, _drain, "wait", "within_s")

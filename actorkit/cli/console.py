@@ -13,6 +13,7 @@ import click
 from aiohttp import web
 
 from actorkit import logs
+from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.cli.modules import import_entity_class
@@ -144,7 +145,7 @@ def _engine(url: str) -> Any:
     try:
         from actorkit.projection.engine import engine_of
     except ModuleNotFoundError as error:
-        raise click.ClickException(f"--database needs {error.name}. Run: pip install 'actorkit[tables]'") from error
+        raise click.ClickException(missing_package("--database", error.name, extra="tables")) from error
     return engine_of(url)
 
 

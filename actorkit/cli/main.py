@@ -9,7 +9,6 @@ import click
 
 from actorkit import __version__
 from actorkit._util.terminal import printable
-from actorkit.cli._compat import drain, members, shards
 from actorkit.cli.console import console
 from actorkit.cli.demo import demo
 from actorkit.cli.diff import diff
@@ -19,7 +18,7 @@ from actorkit.cli.journal import journal
 from actorkit.cli.limits import limits
 from actorkit.cli.messages import messages
 from actorkit.cli.node import node
-from actorkit.cli.nodes import top
+from actorkit.cli.nodes import drain, members, shards, top
 from actorkit.cli.projections import letters, projection
 from actorkit.cli.runs import runs
 from actorkit.cli.schedules import schedules

@@ -15,6 +15,7 @@ from rich.live import Live
 from rich.table import Table
 
 from actorkit._util.terminal import printable_json
+from actorkit.cli._compat import also_by_address, drain_at, members_at, shards_at
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, tables_console, with_journal
 from actorkit.journal.protocols import Store
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
@@ -28,6 +29,7 @@ _POLL_S = 0.2
 _START_IT = "Start it with --operations, ACTORKIT_OPERATIONS or operations="
 
 
+@also_by_address(members_at, "as_json")
 @click.command()
 @journal_option
 @as_json
@@ -48,6 +50,7 @@ def members(journal: str, as_json: bool) -> None:
     with_journal(journal, show)
 
 
+@also_by_address(shards_at, "as_json", "every")
 @click.command()
 @journal_option
 @as_json
@@ -78,6 +81,7 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
     with_journal(journal, show)
 
 
+@also_by_address(drain_at, "wait", "within_s")
 @click.command()
 @click.argument("node")
 @journal_option

@@ -12,6 +12,7 @@ import click
 from prometheus_client import start_http_server
 
 from actorkit import logs
+from actorkit._util.extras import missing_package
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import as_json, journal_option, print_table, progress_shown, store_of, table_of
@@ -44,9 +45,7 @@ def _with_database(url: str, work: Callable[[Any, Any], Awaitable[None]], *, cre
         from actorkit.projection.engine import engine_of
         from actorkit.projection.migrations import migrate
     except ModuleNotFoundError as error:
-        raise click.ClickException(
-            f"Projections need the package {error.name}. Install it with: pip install 'actorkit[tables]'"
-        ) from error
+        raise click.ClickException(missing_package("A projection", error.name, extra="tables")) from error
 
     async def run() -> None:
         engine = engine_of(url)

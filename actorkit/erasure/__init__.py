@@ -1,4 +1,4 @@
-"""Erasure of personal data by destroying its key (crypto-shredding). It needs the extra `actorkit[erasure]`.
+"""Erasure of personal data by destroying its key (crypto-shredding). Needs the ``erasure`` extra.
 
 `vault.py` has the API, `cipher.py` the format of a sealed value, and `database.py` the access to SQLite and PostgreSQL.
 """

@@ -16,6 +16,7 @@ from uuid import UUID
 
 import msgspec
 
+from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError, SealedValueInvalid
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.serialization.models import dumped
@@ -63,7 +64,7 @@ def check_installed() -> None:
     try:
         import cryptography  # noqa: F401 # pyright: ignore[reportUnusedImport]
     except ModuleNotFoundError as error:
-        raise ConfigurationError("A Vault needs the package cryptography: pip install 'actorkit[erasure]'") from error
+        raise ConfigurationError(missing_package("A Vault", "cryptography", extra="erasure")) from error
 
 
 def header_of(ciphertext: bytes) -> Header:

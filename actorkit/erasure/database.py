@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
 from actorkit._postgres.dsn import PasswordSource, postgres_body
+from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError, VaultError
 
@@ -44,7 +45,7 @@ def database_at(url: str, password: PasswordSource | None) -> Database:
         try:
             from actorkit.erasure.postgres import PostgresDatabase
         except ModuleNotFoundError as error:
-            raise ConfigurationError("A Vault in PostgreSQL needs: pip install 'actorkit[postgres]'") from error
+            raise ConfigurationError(missing_package("A Vault in PostgreSQL", error.name, extra="postgres")) from error
         return PostgresDatabase(url, password)
     path = url.strip().removeprefix("sqlite:///")
     if path in (url.strip(), "", ":memory:") or "?" in path:

@@ -1,4 +1,4 @@
-"""Projections: SQL tables and outgoing streams that follow from events. Needs ``actorkit[tables]``.
+"""Projections: SQL tables and outgoing streams that follow from events. Needs the ``tables`` extra.
 
 ``Table`` declares one row per entity, ``Projection`` runs SQL for each event, and ``AtLeastOnce`` delivers events to
 other systems. ``Projections`` runs them. Start reading at ``projector.py``.

@@ -1,4 +1,4 @@
-"""Publishes events to a Kafka topic as CloudEvents, in binary content mode. Needs ``actorkit[kafka]``."""
+"""Publishes events to a Kafka topic as CloudEvents, in binary content mode. Needs the ``kafka`` extra."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pydantic AI agents in workflows: each model request and tool call is a step. Needs ``actorkit[pydantic-ai]``.
+"""Pydantic AI agents in workflows: each model request and tool call is a step. Needs the ``pydantic-ai`` extra.
 
 Start with ``durable``, the capability. ``steps`` runs and retries its operations, and ``requests`` says what each asks.
 ``results``, ``failures`` and ``usage`` store how they end; ``deps`` and ``changes`` store what they change.
@@ -8,9 +8,11 @@ Start with ``durable``, the capability. ``steps`` runs and retries its operation
 
 from importlib.util import find_spec
 
+from actorkit._util.extras import missing_package
+
 if find_spec("pydantic_ai") is None:
     raise ModuleNotFoundError(
-        "actorkit.pydantic_ai needs Pydantic AI: pip install 'actorkit[pydantic-ai]'", name="pydantic_ai"
+        missing_package("actorkit.pydantic_ai", "pydantic_ai", extra="pydantic-ai"), name="pydantic_ai"
     )
 
 from actorkit.pydantic_ai.durable import Durable, record_messages

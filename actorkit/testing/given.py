@@ -15,10 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from copy import copy
-from typing import Any, Generic, Protocol, Self, TypeVar, cast
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
 import msgspec
 
+from actorkit._util.deprecation import DeprecatedName, RemovedAttribute, RemovedName, deprecated, deprecated_names
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Settlement, StoredEvent
@@ -31,7 +33,7 @@ from actorkit.testing.outcomes import Expectations
 from actorkit.testing.rehearsal import Setting, rehearse
 from actorkit.testing.requests import call_of
 
-__all__ = ["START_US", "Given", "Then", "given"]
+__all__ = ["OLD_NAMES", "START_US", "Given", "Then", "given"]
 
 START_US = 1_767_225_600_000_000
 """The time when every test begins, unless it says otherwise: 2026-01-01, 00:00 UTC."""
@@ -44,6 +46,16 @@ E = TypeVar("E", bound=Event)
 E_co = TypeVar("E_co", bound=Event, covariant=True)
 R = TypeVar("R")
 T = TypeVar("T")
+
+_INSTEAD_OF_CALLING = (
+    "entities do not wait for each other; send the call with self.send(...), and expect it with "
+    ".sends(to(Other, id).command(...))"
+)
+OLD_NAMES: dict[str, DeprecatedName | RemovedName] = {
+    "Outcome": DeprecatedName("actorkit.testing:Then", "0.2.0"),
+    "Calling": RemovedName("0.1.1", _INSTEAD_OF_CALLING),
+}
+"""The names of 0.1.0 that both this module and ``actorkit.testing`` had."""
 
 
 class Declares(Protocol[A_co, S_co, E_co]):
@@ -76,6 +88,9 @@ class Scenario:
         changed = copy(self)
         changed.setting = msgspec.structs.replace(self.setting, **changes)
         return changed
+
+    if not TYPE_CHECKING:
+        calling = prepare = RemovedAttribute(since="0.1.1", advice=_INSTEAD_OF_CALLING)
 
 
 class Given(Scenario, Generic[A, S, E]):
@@ -125,6 +140,23 @@ class Then(Expectations[A, S, E, R], Scenario, Generic[A, S, E, R]):
         setting, reminder = self.setting.due(name)
         return Then(setting, reminder.call, reminder.settles)
 
+    if not TYPE_CHECKING:
+
+        @deprecated("starts_timer()", since="0.2.0", advice="use reminds(name, after=timedelta(...))")
+        def starts_timer(self, name: str, after_s: float) -> Self:
+            __tracebackhide__ = True
+            return self.reminds(name, after=timedelta(seconds=after_s))
+
+        @deprecated("cancels_timer()", since="0.2.0", advice="use forgets(name)")
+        def cancels_timer(self, name: str) -> Self:
+            __tracebackhide__ = True
+            return self.forgets(name)
+
+        @deprecated("and_when_timer()", since="0.2.0", advice="use and_when_due(name)")
+        def and_when_timer(self, name: str) -> Then[A, S, E, Any]:
+            __tracebackhide__ = True
+            return self.and_when_due(name)
+
 
 def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int = START_US) -> Given[A, S, E]:
     """Starts a test of one entity, without an event loop or a journal.
@@ -158,3 +190,7 @@ def given(actor: Declares[A, S, E], /, *events: Event, id: str = "id", at: int =
     pid = PersistenceId.checked(entity_type.name, id)
     fold(entity_type, str(pid), history)
     return Given(Setting(entity_type=entity_type, pid=pid, time_us=at, history=tuple(history)))
+
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(__name__, OLD_NAMES)

@@ -90,6 +90,7 @@ class ActorSystems:
         shards: int = _SHARDS,
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
+        singletons: Sequence[type[Any]] = (),
     ) -> ActorSystem:
         """Starts a system, which is stopped when the test ends.
 
@@ -100,6 +101,7 @@ class ActorSystems:
             shards: The number of shards.
             dependencies: Overrides for the dependencies of steps, such as `[http.override(client)]`.
             schedules: As for `ActorSystem`.
+            singletons: Deprecated since 0.2.0, as for `ActorSystem`.
 
         Returns:
             The started system.
@@ -117,6 +119,7 @@ class ActorSystems:
             randomness=SeededRandomness(stream(self.seed, f"system-{number}")),
             operations="",
             on_fatal=self._failures.append,
+            singletons=singletons,
         )
         await system.start()
         self._systems.append(system)

@@ -1,4 +1,4 @@
-"""Tests of a ``Table`` without a database: given these events, these rows. Needs ``actorkit[tables]``."""
+"""Tests of a ``Table`` without a database: given these events, these rows. Needs the ``tables`` extra."""
 
 from __future__ import annotations
 

@@ -119,8 +119,8 @@ def _members(path, value):
             if isinstance(member, classmethod | staticmethod):
                 member = member.__func__
             is_public = not name.startswith(("_", "test_")) or name in (*_DUNDERS, "__init_subclass__")
-            # A Removed member only raises an error.
-            if is_public and type(member).__name__ != "Removed":
+            # A RemovedAttribute only raises an error.
+            if is_public and type(member).__name__ != "RemovedAttribute":
                 yield f"{path}.{name}", _function(member) if inspect.isfunction(member) else _attribute(member)
 
 

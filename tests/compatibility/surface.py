@@ -116,7 +116,7 @@ def check(recorded, current):
         print(f"{release}: {len(found)} breaks in {len(surface)} entries")
         status |= bool(found)
     if status:
-        print("Keep released names working, and deprecate them in actorkit/_compat.")
+        print("Keep released names working, and deprecate them with actorkit/_util/deprecation.py.")
     return status
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import inspect
 import re
 
 import msgspec
@@ -9,10 +10,18 @@ import pytest
 
 import actorkit
 from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
-from actorkit._compat.install import OLD_MODULES, OLD_NAMES
-from actorkit._compat.names import Gone
+from actorkit._compat.modules import OLD_MODULES
+from actorkit._util import deprecation
+from actorkit._util.deprecation import RemovedName
 from actorkit._util.retired_settings import retired_defaults
+from actorkit.actor import ActorRef, ActorRuntime, Timers
+from actorkit.cluster import Cluster, Member, Status
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.protocols import ShardStatus
+from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.urls import journal_from_url
 from actorkit.testing import Probe, given
+from actorkit.testing.checkers import History
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
@@ -191,18 +200,110 @@ def test_retired_settings_are_accepted_with_a_warning(part):
         assert caught[0].filename == __file__
 
 
-@pytest.mark.parametrize(("module", "names"), [*OLD_NAMES.items(), *OLD_MODULES.items()])
-def test_old_imports_warn_or_name_the_replacement(module, names):
-    if isinstance(names, Gone):
-        with pytest.raises(ImportError, match=re.escape(names.advice)):
-            importlib.import_module(module)
-        return
-    for name, entry in names.items():
-        statement = compile(f"from {module} import {name}", "user.py", "exec")
-        if isinstance(entry, Gone):
-            with pytest.raises(ImportError, match=re.escape(entry.advice)):
-                exec(statement, {})
-        else:
-            with pytest.warns(DeprecationWarning, match=name) as caught:
-                exec(statement, {})
-            assert {warning.filename for warning in caught} == {"user.py"}
+DEPRECATED_NAMES = {
+    "actorkit": "ClusterEvent ClusterNode Message",
+    "actorkit.cluster": " ".join(["Reachability", *OLD_MODULES["actorkit.cluster.events"]]),
+    "actorkit.cluster.member": "Reachability",
+    "actorkit.cluster.settings": "DowningSettings GossipSettings JoiningSettings ProbeSettings SuspicionSettings",
+    "actorkit.config": "ClusterNode",
+    "actorkit.errors": "CallCycle CallingOutAfterEmit",
+    "actorkit.logs": "turn_fields",
+    "actorkit.persistence.calls": "Message",
+    "actorkit.testing": "Outcome",
+    "actorkit.testing.checkers": "check_growth",
+    "actorkit.testing.faulty_journal": "Fault",
+    "actorkit.testing.given": "Outcome",
+    **{module: " ".join(names) for module, names in OLD_MODULES.items() if not isinstance(names, RemovedName)},
+}
+REMOVED_NAMES = {
+    "actorkit.actor": "Turn current_turn Deadlines Expirable",
+    "actorkit.cluster": "DowningLease JournalDowningLease MESSAGES Messenger Sender",
+    "actorkit.cluster.member": "ACCUSERS_MAX Change TRANSITIONS after merge objection of_another_store",
+    "actorkit.journal.protocols": "CursorStore LeaseStore",
+    "actorkit.logs": "LogFields",
+    "actorkit.testing": "Calling",
+    "actorkit.testing.given": "Calling",
+}
+REMOVED_MEMBERS = {
+    Actor: "new_turn",
+    ActorRef: "cell",
+    ActorRuntime: "forget variables",
+    actorkit.ActorSystem: "singletons",
+    Cluster: "downed event_counts events join majority peer_connected peer_lost sent unsent",
+    Member: "accusers gone_s store version",
+    MemoryJournal: "claim identity load_cursor renew save_cursor",
+    ShardStatus: "remaining_s",
+    SqliteJournal: "claim identity load_cursor renew save_cursor",
+    Timers: "is_stale take",
+}
+
+
+@pytest.mark.parametrize("module", DEPRECATED_NAMES)
+def test_a_deprecated_name_warns_at_the_import_and_names_the_version(module):
+    for name in DEPRECATED_NAMES[module].split():
+        with pytest.warns(DeprecationWarning, match=rf"{module}\.{name} .* 0\.2\.0") as caught:
+            exec(compile(f"from {module} import {name}", "user.py", "exec"), {})
+        assert {warning.filename for warning in caught} == {"user.py"}
+
+
+@pytest.mark.parametrize("module", REMOVED_NAMES)
+def test_a_removed_name_fails_at_the_import_and_names_the_version(module):
+    for name in REMOVED_NAMES[module].split():
+        with pytest.raises(ImportError, match=rf"{module}\.{name} .* 0\.1\.1"):
+            exec(f"from {module} import {name}", {})
+
+
+def test_a_removed_module_names_its_replacement():
+    for module, removed in OLD_MODULES.items():
+        if isinstance(removed, RemovedName):
+            with pytest.raises(ImportError, match=re.escape(removed.advice)):
+                importlib.import_module(module)
+
+
+@pytest.mark.parametrize("cls", REMOVED_MEMBERS)
+def test_a_removed_member_names_itself_and_the_version(cls):
+    for name in REMOVED_MEMBERS[cls].split():
+        with pytest.raises(AttributeError, match=rf"^{cls.__name__}\.{name} .* 0\.1\.1"):
+            getattr(cls, name)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda: isinstance(MemoryJournal(clock=None), MemoryJournal),
+        lambda: isinstance(SqliteJournal("never-opened.db", clock=None), SqliteJournal),
+        lambda: isinstance(journal_from_url("memory://", clock=None), MemoryJournal),
+        lambda: Status.LEFT > Status.LEAVING,
+        lambda: Status.UP.gone is False,
+        lambda: History.merged([History(()), History(())]) == History(()),
+        lambda: Rejected.rebuild("rejected", "sold out", {"left": 0}).details == {"left": 0},
+    ],
+)
+def test_a_deprecated_argument_or_member_works_and_warns_once(use):
+    with pytest.warns(DeprecationWarning, match=r"0\.2\.0") as caught:
+        assert use()
+    assert [warning.filename for warning in caught] == [__file__]
+
+
+async def test_courier_is_the_relay(actor_system):
+    system = await actor_system()
+    with pytest.warns(DeprecationWarning, match=r"ActorSystem\.relay.* 0\.3\.0"):
+        assert system.courier is system.relay
+
+
+async def test_a_context_leads_to_its_runtime(actor_system):
+    class Curious(Actor[None]):
+        def receive(self, message):
+            return self.context.system
+
+    system = await actor_system()
+    assert await system.spawn(Curious).ask(None) is system.runtime
+
+
+@pytest.mark.parametrize("cls", [*REMOVED_MEMBERS, Rejected, History])
+def test_a_class_has_only_methods_that_its_source_shows(cls):
+    for member in vars(cls).values():
+        function = getattr(member, "fget", None) or getattr(member, "__func__", member)
+        if inspect.isfunction(function):
+            assert inspect.getsourcefile(inspect.unwrap(function)) == inspect.getsourcefile(cls)
+            assert function.__code__.co_filename in (inspect.getsourcefile(cls), deprecation.__file__)

@@ -137,7 +137,7 @@ async def test_a_sqlite_revision_runs_once_and_keeps_the_schema_number(tmp_path,
     async with opened(url):
         revisions = (*migrations.REVISIONS, ("CREATE TABLE later(a)", "INSERT INTO later VALUES (1)"))
         monkeypatch.setattr("actorkit.journal.sqlite.migrations.REVISIONS", revisions)
-        monkeypatch.setattr("actorkit.journal.sqlite.schema.REVISIONS", revisions)
+        monkeypatch.setattr("actorkit.journal.sqlite.setup.REVISIONS", revisions)
         async with opened(url), opened(url):
             pass
     with closing(sqlite3.connect(tmp_path / "journal.db")) as db:
