@@ -161,8 +161,8 @@ def _of_a_run(name: str, value: Any) -> Any:
 
 
 def _outcome(outcome: StepOutcome) -> dict[str, Any]:
-    if outcome.refusal:
-        return {"step": outcome.name, "refusal": str(decode_rejection(outcome.refusal))}
+    if outcome.rejection:
+        return {"step": outcome.name, "refusal": str(decode_rejection(outcome.rejection))}
     return {"step": outcome.name, "reply": decoded(outcome.reply) if outcome.reply else None}
 
 

@@ -12,7 +12,7 @@ from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
 from actorkit.journal.protocols import Store
 from actorkit.limits import LimitStatus, PermitStatus, list_limits, read_limit
-from actorkit.workflow.entity import Phase
+from actorkit.workflow.state import Phase
 
 __all__ = ["limits"]
 

@@ -22,8 +22,8 @@ from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
 from actorkit.queries.run_actions import Action
 from actorkit.queries.runs import RunFilter, matching_runs
-from actorkit.workflow.entity import Phase
 from actorkit.workflow.listing import PHASES, ListedRun
+from actorkit.workflow.state import Phase
 
 __all__ = ["runs"]
 

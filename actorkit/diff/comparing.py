@@ -24,7 +24,8 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
 from actorkit.queries.changes import changes
 from actorkit.serialization.sealed import with_sealed_hidden
-from actorkit.workflow.entity import HistorySummary, RunEntity, summary_of
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.messages import HistorySummary, summary_of
 from actorkit.workflow.state import Phase
 
 __all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
@@ -218,8 +219,8 @@ class Comparison:
             for entry in (each for each in entries if each.stream not in self._ignored):
                 found = await recover(self._store, entity_type_of(RunEntity), entry.stream, page_events=_PAGE_EVENTS)
                 # A run without a phase has been removed since it was listed.
-                if found.state.phase and not (situation := summary_of(found.state, found.sequence)).is_over:
-                    runs[entry.stream] = situation
+                if found.state.phase and not (summary := summary_of(found.state, found.sequence)).is_over:
+                    runs[entry.stream] = summary
             reasons = await self._after.ask(Replay(workflow, runs), list[str])
             held = {stream: why for stream, why in zip(runs, reasons, strict=True) if why}
             earlier = await self._before.ask(Replay(workflow, {stream: runs[stream] for stream in held}), list[str])

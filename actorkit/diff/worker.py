@@ -35,10 +35,11 @@ from actorkit.serialization import models
 from actorkit.serialization.model_types import name_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import HistorySummary, RunEntity
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Began
 from actorkit.workflow.execution import Failed, FunctionExecution, NonDeterminismError
+from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.replay import HistoryReader, prepare, replay
-from actorkit.workflow.state import Began
 from actorkit.workflow.texts import located_error_text, storable
 
 __all__ = ["main"]
@@ -205,21 +206,21 @@ class _Worker:
         assert workflow is not None
         return [storable(await self._why_held(workflow, *run)) for run in request.runs.items()]
 
-    async def _why_held(self, workflow: Workflow[Any, Any], stream: str, situation: HistorySummary) -> str:
+    async def _why_held(self, workflow: Workflow[Any, Any], stream: str, summary: HistorySummary) -> str:
         executions: list[FunctionExecution] = []
 
         def start(began: Began, cancelled: bool) -> FunctionExecution:
-            execution, body = prepare(workflow, PersistenceId.parse(stream), situation.rules, began, lambda: True)
+            execution, body = prepare(workflow, PersistenceId.parse(stream), summary.rules, began, lambda: True)
             executions.append(execution)
             execution.run(body, cancelled=cancelled)
             return execution
 
         try:
-            await replay(HistoryReader(self._store, stream, situation), start)
+            await replay(HistoryReader(self._store, stream, summary), start)
             ending = executions[0].ending
             return located_error_text(ending.error) if isinstance(ending, Failed) else ""
-        except NonDeterminismError as unfit:
-            return str(unfit)
+        except NonDeterminismError as error:
+            return str(error)
         finally:
             for execution in executions:
                 execution.close()

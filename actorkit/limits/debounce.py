@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, ParamSpec, Protocol
 from actorkit.errors import ConfigurationError, InvalidId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
+from actorkit.persistence.decision import current_decision
 from actorkit.persistence.events import Event
 from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
 from actorkit.persistence.state import State, applies
@@ -96,7 +97,7 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
 
     def _burst_id(self) -> str:
         """A workflow step that a restore repeats gets the same id again. Other keys expire, and may then be reused."""
-        call = self.context.call
+        call = current_decision().call
         return call.key if call.key is not None and call.fence is not None else self.context.new_id()
 
     def _remind(self, at_us: int) -> None:

@@ -20,7 +20,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 import msgspec
 
 from actorkit.call_context import context
-from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.ids import NO_TRACE
 from actorkit.limits.rules import DECLARED, Rules, gap_us, has_room, token_at_us
 from actorkit.limits.tickets import (
     LIMIT_TYPE,
@@ -41,9 +41,10 @@ from actorkit.limits.tickets import (
 )
 from actorkit.limits.turns import Turns
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command
-from actorkit.workflow.entity import HANDLERS
+from actorkit.persistence.decision import current_decision
+from actorkit.workflow.calls import run_message
+from actorkit.workflow.entity import RunEntity
 
 __all__ = ["Answer", "LimitEntity"]
 
@@ -121,7 +122,9 @@ class LimitEntity(
             return
         rules, turns = self._prepare()
         if not has_permit and ticket.place and id in state.holders:
-            self._send(ticket, "revoke", signal_name(self.entity_id), msgspec.msgpack.encode(id))
+            self.send(
+                run_message(ticket.run, RunEntity.revoke, signal_name(self.entity_id), msgspec.msgpack.encode(id))
+            )
         self._release(ticket, turns)
         self._conclude(rules, turns)
 
@@ -141,7 +144,7 @@ class LimitEntity(
         """Grant and expire the permits whose time has come, and observe the runs that have held theirs for a while."""
         state, now_us = self.state, self.context.now_us
         rules, turns = self._prepare()
-        self.context.call.trace = NO_TRACE
+        current_decision().call.trace = NO_TRACE
         unobserved = (state.holders[id] for id in islice(state.unobserved, _SENDS_AT_ONCE))
         if due := list(takewhile(lambda ticket: ticket.since_us + _OBSERVE_AFTER_US <= now_us, unobserved)):
             for ticket in due:
@@ -263,16 +266,15 @@ class LimitEntity(
             self.emit(Granted(ticket.id, max(token_us, ticket.since_us, now_us - late_us) if token_us else now_us))
             turns.granted(ticket)
             # The context of the run that made room must not reach the history of this one.
-            self.context.call.trace = NO_TRACE
+            current_decision().call.trace = NO_TRACE
             name, value = signal_name(self.entity_id), msgspec.msgpack.encode(ticket.id)
-            self._send(ticket, "grant", f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, name, value)
+            self.send(
+                run_message(ticket.run, RunEntity.grant, f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, name, value)
+            )
         return now_us
 
     def _observe(self, ticket: Ticket, *, cancel: bool = False) -> None:
-        self._send(ticket, "observe", f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, 0, cancel)
-
-    def _send(self, ticket: Ticket, command: str, *arguments: object) -> None:
-        self.send(Call(NOWHERE, PersistenceId.parse(ticket.run), HANDLERS[command], arguments))
+        self.send(run_message(ticket.run, RunEntity.observe, f"{LIMIT_TYPE}/{self.entity_id}", ticket.seed, 0, cancel))
 
     def _checkpoint(self) -> None:
         """Let the history so far be removed. A checkpoint holds 1 MB, so the tickets follow it in further events."""

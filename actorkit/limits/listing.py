@@ -15,7 +15,8 @@ from actorkit.journal.protocols import Store
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import Rule
 from actorkit.limits.tickets import LIMIT_TYPE, Ticket
-from actorkit.workflow.entity import Phase, RunEntity
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.state import Phase
 from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["ExpiredPermit", "KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]

@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 from contextvars import Context, copy_context
 from types import TracebackType
-from typing import Any, Final, cast
+from typing import Any, Final, ParamSpec, cast
 
 from actorkit.ids import PersistenceId
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.rules import Rules
 from actorkit.limits.tickets import LIMIT_TYPE, signal_name
 from actorkit.persistence.calls import Call
+from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.execution import FunctionExecution, current_execution
@@ -22,7 +23,9 @@ from actorkit.workflow.work import Step, Wait, scopes
 
 __all__ = ["Permit"]
 
-_HANDLERS: Final = entity_type_of(LimitEntity).handlers
+P = ParamSpec("P")
+
+_HANDLERS: Final = entity_type_of(LimitEntity).by_stored_name
 _ID: Final = Encoding(int, "the id of a ticket")
 _DIGEST: Final = b"permit"
 """Stands for the arguments, so that changing a rule, a key or a priority holds no run."""
@@ -78,9 +81,9 @@ class _Tickets:
     def _listen(self) -> None:
         if self._wait is None:
             self._wait = self._execution.begin_step(f"signal {self._name}", b"", Wait(self._name, b""), _ID).future
-            self._wait.add_done_callback(self._heard)
+            self._wait.add_done_callback(self._on_grant)
 
-    def _heard(self, wait: asyncio.Future[int]) -> None:
+    def _on_grant(self, wait: asyncio.Future[int]) -> None:
         if wait.cancelled() or self._execution.is_closed:
             return
         self._wait = None if self._wait is wait else self._wait
@@ -99,9 +102,9 @@ class Permit:
         "_context",
         "_entering",
         "_execution",
-        "_gate",
         "_id",
         "_key",
+        "_limit",
         "_outer",
         "_priority",
         "_renewal",
@@ -111,7 +114,7 @@ class Permit:
 
     def __init__(self, execution: FunctionExecution, limit: str, rules: Rules, key: str, priority: int) -> None:
         self._execution = execution
-        self._gate = PersistenceId(LIMIT_TYPE, limit)
+        self._limit = PersistenceId(LIMIT_TYPE, limit)
         self._rules = rules
         self._key = key
         self._priority = priority
@@ -122,15 +125,15 @@ class Permit:
         """The context around the block, from its first grant on."""
         self._renewal: asyncio.Task[Any] | None = None
         """The task that waits for a new permit after a rewind."""
-        tickets = execution.attached.get(self._gate)
+        tickets = execution.attached.get(self._limit)
         if not isinstance(tickets, _Tickets):
-            tickets = execution.attached[self._gate] = _Tickets(execution, limit)
+            tickets = execution.attached[self._limit] = _Tickets(execution, limit)
         self._tickets = tickets
 
     async def __aenter__(self) -> None:
         if self._id is not None:
             raise RuntimeError(
-                f"This permit of limit {self._gate.id!r} was used before. Call the limit for each block."
+                f"This permit of limit {self._limit.id!r} was used before. Call the limit for each block."
             )
         self._id = self._tickets.new_id()
         self._tickets.open[self] = None
@@ -148,7 +151,7 @@ class Permit:
     async def _acquire(self) -> None:
         pause_s = _FULL_FIRST_S
         while True:
-            self._entering = self._call("enter", *self._request())
+            self._entering = self._call(LimitEntity.enter, *self._request())
             reply = await self._entering.future
             # The trial of ``workflow.defects`` gives steps made-up results, and must get through the block.
             answer = reply if isinstance(reply, str) else "granted"
@@ -160,7 +163,8 @@ class Permit:
                 self._tickets.expected.discard(self._id)
                 return
 
-    def _request(self) -> tuple[object, ...]:
+    def _request(self) -> tuple[int, int, str, str, int, Rules]:
+        assert self._id is not None
         return self._id, self._execution.seed, self._execution.name, self._key, self._priority, self._rules
 
     def renew(self) -> None:
@@ -196,7 +200,7 @@ class Permit:
             await step.future
         except asyncio.CancelledError:
             if not self._execution.is_closed:
-                self._execution.loop.clean_up(_settled(step))
+                self._execution.loop.clean_up(_wait_for_outcome(step))
             raise
 
     def _close(self) -> bool:
@@ -228,7 +232,7 @@ class Permit:
             if not (steps := self._open_steps()):
                 break
             for step in steps:
-                await step.settle()
+                await step.wait_for_outcome()
         await self._leave().future
 
     def _leave(self) -> Step[Any]:
@@ -241,16 +245,17 @@ class Permit:
         self._tickets.expected.discard(self._id)
         # The history so far is stored first. Otherwise a replay would request the returned ticket again.
         self._execution.look_at_clock()
-        return self._call("leave", self._id, has_permit)
+        return self._call(LimitEntity.leave, self._id, has_permit)
 
-    def _call(self, command: str, *arguments: object) -> Step[Any]:
-        handler = _HANDLERS[command]
-        call: Call[Any] = Call(self._execution, self._gate, handler, arguments)
+    def _call(self, method: HandlerDeclaration[LimitEntity, P, Any], *args: P.args, **_: P.kwargs) -> Step[Any]:
+        """Begin a step that calls the limit's entity. All arguments must be given by position."""
+        handler = _HANDLERS[method.stored_name]
+        call: Call[Any] = Call(self._execution, self._limit, handler, args)
         call.close()
-        step = self._execution.begin_step(f"{self._gate}.{command}", _DIGEST, call, handler.signature.reply)
+        step = self._execution.begin_step(f"{self._limit}.{handler.name}", _DIGEST, call, handler.signature.reply)
         step.is_needed = step.is_idempotent = True
         return step
 
 
-async def _settled(step: Step[Any]) -> None:
-    await step.settle()
+async def _wait_for_outcome(step: Step[Any]) -> None:
+    await step.wait_for_outcome()

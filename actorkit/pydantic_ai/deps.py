@@ -32,7 +32,7 @@ class Watch:
         self._execution = execution
         self._variables = [(name, value)]
         self._snapshot: Snapshot | None = None
-        self._told = 0
+        self._outcome_count = 0
         """The number of outcomes at the time of the snapshot. The workflow function runs after each further one."""
         self.steps = 0
 
@@ -45,7 +45,9 @@ class Watch:
         """Returns the changes for the outcome of a step that is about to end."""
         if self._snapshot is None:
             return b""  # The step was abandoned.
-        changes = stored_changes(self._execution.memory, self._snapshot, is_alone=self._execution.told == self._told)
+        changes = stored_changes(
+            self._execution.memory, self._snapshot, is_alone=self._execution.outcome_count == self._outcome_count
+        )
         if self.steps > 1:
             self._take_snapshot()
         else:
@@ -57,14 +59,14 @@ class Watch:
 
         ``outcomes`` is the number of outcomes that have ended the attempt, such as a timeout.
         """
-        is_alone = self.steps == 1 and self._execution.told <= self._told + outcomes
+        is_alone = self.steps == 1 and self._execution.outcome_count <= self._outcome_count + outcomes
         if self._snapshot is not None and is_alone:
             self._snapshot.restore()
             self._snapshot = None
 
     def _take_snapshot(self) -> None:
         self._snapshot = Snapshot(self._execution.memory, self._variables, objects=True)
-        self._told = self._execution.told
+        self._outcome_count = self._execution.outcome_count
 
 
 async def take_changes(execution: FunctionExecution, watches: list[Watch]) -> list[bytes]:

@@ -22,7 +22,8 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import TraceEvent, TraceNode, stored_node, unhandled_nodes
 from actorkit.queries.unseen import has_archived, has_removed
-from actorkit.workflow.state import Rewound, Signalled
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Rewound, Signalled
 
 __all__ = [
     "DEPTH_MAX",
@@ -268,7 +269,7 @@ class _Reader:
         """Returns what a run has done since a signal. The run's next save names the key of all its steps."""
         later = await self._store.read_stream(signal.stream, after=signal.sequence, limit=_PAGE_EVENTS)
         saves = (each for each in map(decode_metadata, (record.metadata for record in later)) if each.origin)
-        origin = next((each.origin for each in saves if each.handler == "advance"), None)
+        origin = next((each.origin for each in saves if each.handler == RunEntity.advance.stored_name), None)
         if origin is None:
             if len(later) == _PAGE_EVENTS:
                 self._notes.append(
@@ -338,4 +339,6 @@ def _parent_of(record: Recorded) -> str:
 
 def _is_bookkeeping(node: TraceNode) -> bool:
     """True for a command of a run that shows no progress."""
-    return node.command == "watch" or (node.command == "advance" and not node.events)
+    return node.command == RunEntity.watch.stored_name or (
+        node.command == RunEntity.advance.stored_name and not node.events
+    )

@@ -17,8 +17,18 @@ from actorkit.persistence.stream_starts import Deleted
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import (
+    Began,
+    Ended,
+    NotCompensated,
+    Progressed,
+    Rewound,
+    RunHeld,
+    Signalled,
+    Superseded,
+    Waits,
+)
 from actorkit.workflow.outcomes import decode_outcomes, decode_rejection
-from actorkit.workflow.state import Began, Ended, NotUndone, Rewound, RunHeld, Signalled, Superseded, Told, Waits
 
 __all__ = ["TraceEvent", "TraceNode", "stored_node", "unhandled_nodes"]
 
@@ -120,7 +130,7 @@ def _unhandled(data: bytes, via: Via, time_us: int, parents: Container[str]) -> 
 
 
 def _via(metadata: Metadata, *, is_run: bool) -> Via:
-    if is_run and metadata.handler == "advance":
+    if is_run and metadata.handler == RunEntity.advance.stored_name:
         return "run"
     if metadata.origin is None or not metadata.origin.parent:
         return "call"
@@ -141,7 +151,7 @@ def _of_run(records: Iterable[Recorded]) -> Iterator[tuple[Recorded, Any]]:
     for record in records:
         try:
             event = _run_codec.decode(record.type, record.version, record.payload) if record.type else None
-            if isinstance(event, Told):
+            if isinstance(event, Progressed):
                 # Large outcomes span several events.
                 pieces += event.outcomes
                 outcomes, pieces = (decode_outcomes(pieces), b"") if event.count else ([], pieces)
@@ -165,10 +175,10 @@ def _summary(event: object) -> dict[str, Any] | None:
             return {"why": why}
         case Rewound(keep=keep):
             return {"outcomes_kept": keep}
-        case NotUndone(step=step, why=why):
+        case NotCompensated(step=step, why=why):
             return {"step": step, "why": why}
-        case Ended(refusal=refusal) if refusal:
-            return {"rejection": str(decode_rejection(refusal))}
+        case Ended(rejection=rejection) if rejection:
+            return {"rejection": str(decode_rejection(rejection))}
         case Ended(result=result):
             return {"result": _fields(result) if result else None}
         case Deleted():

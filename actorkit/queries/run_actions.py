@@ -14,9 +14,12 @@ from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.serialization.models import validated
-from actorkit.workflow.entity import GIVEN_MAX_BYTES
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.host import RunHost
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.state import Phase
+from actorkit.workflow.texts import storable
 
 __all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "retry", "rewind", "signal", "terminate"]
 
@@ -59,14 +62,14 @@ async def act_on(
 async def retry(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
     """Resumes a held run with the current code."""
     await _open_phase(runner, pid)
-    await runner.tell(pid, "go_on")
+    await run_call(runner.region, pid, RunEntity.resume)
     return ()
 
 
 async def cancel(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
     """Cancels a run, which compensates its steps."""
     phase = await _open_phase(runner, pid)
-    await runner.tell(pid, "cancel")
+    await run_call(runner.region, pid, RunEntity.cancel)
     if phase == Phase.HELD:
         return ["The run is held, so it will be cancelled once its code is fixed. To end it now, use `terminate`."]
     return ()
@@ -74,17 +77,18 @@ async def cancel(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
 
 async def terminate(runner: RunHost, pid: PersistenceId, *, reason: str) -> Sequence[str]:
     """Ends a run without running its code."""
-    return [f"not compensated: {each}" for each in await runner.terminate(pid, reason)]
+    pending = await run_call(runner.region, pid, RunEntity.terminate, storable(reason))
+    return [f"not compensated: {each}" for each in pending]
 
 
 async def rewind(runner: RunHost, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:
     """Takes a held run back to the point before a step."""
-    return [f"dropped {each}" for each in await runner.rewind(pid, step, force=force)]
+    return [f"dropped {each}" for each in await runner.ends.rewind(pid, step, force=force)]
 
 
 async def signal(runner: RunHost, pid: PersistenceId, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
     """Sends a value that ``encode_signal`` has made. ``about`` is the digest from the run's wait, or empty."""
-    await runner.tell(pid, "signal", name, value, about)
+    await run_call(runner.region, pid, RunEntity.signal, name, value, about)
     return ()
 
 
@@ -120,7 +124,7 @@ def _signal_class(name: str, workflow: Any) -> type:
 
 
 async def _phase(runner: RunHost, pid: PersistenceId) -> str:
-    phase: str = (await runner.tell(pid, "status")).phase
+    phase = (await run_call(runner.region, pid, RunEntity.status)).phase
     if not phase:
         raise Rejected("There is no run of this id.")
     return phase

@@ -20,7 +20,7 @@ from actorkit.persistence.recovery import recover
 from actorkit.queries.entities import stream_types, workflow_names
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.workflow import state as records
+from actorkit.workflow import events as run_events
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
 from actorkit.workflow.state import RunState
@@ -136,28 +136,28 @@ class _Builder:
 
     def add(self, record: Recorded, event: object) -> None:
         time, metadata = time_of(record.time_us), decode_metadata(record.metadata)
-        if isinstance(event, records.Told):
+        if isinstance(event, run_events.Progressed):
             self._progress(event, time, metadata.command_id)
             return
-        if isinstance(event, records.Waits | records.RunHeld | records.Ended):
+        if isinstance(event, run_events.Waits | run_events.RunHeld | run_events.Ended):
             self._end_wait(time)
-        if isinstance(event, records.Rewound):
+        if isinstance(event, run_events.Rewound):
             self._rewind(event)
-        elif isinstance(event, records.Began):
+        elif isinstance(event, run_events.Began):
             time = min(time, time_of(event.now_us))
-        elif isinstance(event, records.Committed) and 0 < event.after <= len(self._outcomes):
+        elif isinstance(event, run_events.Committed) and 0 < event.after <= len(self._outcomes):
             time = self._outcomes[event.after - 1][0].time
-        elif isinstance(event, records.Ended) and self._newest_compensations[0] == metadata.command_id:
+        elif isinstance(event, run_events.Ended) and self._newest_compensations[0] == metadata.command_id:
             self._add_unmarked(self._newest_compensations[1], time)
         if (entry := _entry_of(event, time, metadata)) is not None:
             self.entries.append(entry)
             if entry.kind == "wait":
                 self._wait = entry
-            elif isinstance(event, records.PartsPublished):
+            elif isinstance(event, run_events.PartsPublished):
                 end = event.first + len(event.parts or event.channel_parts)
                 self._outputs.setdefault(event.channel, []).append((event.first, end, entry))
 
-    def _rewind(self, event: records.Rewound) -> None:
+    def _rewind(self, event: run_events.Rewound) -> None:
         for dropped, _ in self._outcomes[event.keep :]:
             dropped.is_dropped = True
         del self._outcomes[event.keep :]
@@ -172,7 +172,7 @@ class _Builder:
                 outputs[-1] = first, cut.offset, entry
                 entry.note = f"A rewind has dropped all but the first {cut.offset - first:,}."
 
-    def _progress(self, event: records.Told, time: datetime, command_id: str) -> None:
+    def _progress(self, event: run_events.Progressed, time: datetime, command_id: str) -> None:
         self._pieces += event.outcomes
         if event.count:
             outcomes, self._pieces = decode_outcomes(self._pieces), b""
@@ -189,20 +189,20 @@ class _Builder:
         if outcome.took_us is not None:
             entry.took = timedelta(microseconds=outcome.took_us)
             entry.since = entry.time - entry.took
-        elif entry.kind == "step" and not outcome.refusal:
+        elif entry.kind == "step" and not outcome.rejection:
             self.has_old_steps = True
         notes = [f"Compensates {outcome.compensates}."] if outcome.compensates else []
         if outcome.compensates:
             entry.kind = "compensation"
         if failed := outcome.failed or self._failed.get(outcome.key, (0, 0))[0]:
-            notes.append(f"{failed:,} {'earlier ' * (not outcome.refusal)}attempt{'s' * (failed > 1)} failed.")
+            notes.append(f"{failed:,} {'earlier ' * (not outcome.rejection)}attempt{'s' * (failed > 1)} failed.")
         entry.note = " ".join(notes)
         self._end_wait(entry.since or entry.time)
         self._outcomes.append((entry, outcome.compensates))
         self._steps[outcome.key] = entry
         self.entries.append(entry)
 
-    def _add_attempts(self, attempts: records.Attempts, time: datetime) -> None:
+    def _add_attempts(self, attempts: run_events.Attempts, time: datetime) -> None:
         failed, interrupted = self._failed.get(attempts.step, (0, 0))
         self._failed[attempts.step] = attempts.failed, attempts.interrupted
         if (step := self._steps.get(attempts.step)) is not None:
@@ -242,7 +242,7 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
     if outcome.is_rewind:
         return RunEntry("run", "Permits", time, "returned")
     entry = RunEntry("step", name, time, "completed", "ok", key=outcome.key)
-    reply, refusal = outcome.reply, outcome.refusal
+    reply, refusal = outcome.reply, outcome.rejection
     type, slash, id = name.partition("/")
     is_of_run = bool(slash) and type in workflows
     if name.startswith(_SIGNAL) and outcome.took_us is None:
@@ -275,37 +275,37 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
 
 def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | None:
     match event:
-        case records.Began():
+        case run_events.Began():
             note = f"Workflow version {event.version}."
             return RunEntry("run", "Started", time, stored=event.arguments, note=note, metadata=metadata)
-        case records.Signalled() if not event.name:
+        case run_events.Signalled() if not event.name:
             return RunEntry("run", "Cancellation", time, "requested", "warning", metadata=metadata)
-        case records.Signalled():
+        case run_events.Signalled():
             return RunEntry("signal", event.name, time, "sent", stored=event.value, metadata=metadata)
-        case records.Waits() if event.rests:
+        case run_events.Waits() if event.is_waiting:
             return RunEntry("wait", f"Waits for {', '.join(event.waiting_for) or 'a signal or a timer'}", time)
-        case records.Committed():
+        case run_events.Committed():
             return RunEntry("run", "Committed", time, note="The run cannot be cancelled from here on.")
-        case records.Superseded():
+        case run_events.Superseded():
             return RunEntry("run", "Replacement", time, "requested", stored=event.arguments, metadata=metadata)
-        case records.PartsPublished():
+        case run_events.PartsPublished():
             parts = [msgspec.Raw(part) for part in event.parts or event.channel_parts]
             channel = f" in channel {event.channel}" if event.channel else ""
             status = f"{len(parts):,} part{'s' * (len(parts) != 1)}{channel}"
             return RunEntry("output", "Streamed output", time, status, stored=msgspec.msgpack.encode(parts))
-        case records.RunHeld():
+        case run_events.RunHeld():
             error = event.why if event.error in event.why else f"{event.why}\n{event.error}"
             return RunEntry("run", "Held", time, event.step, "error", error=error)
-        case records.Rewound():
+        case run_events.Rewound():
             return RunEntry("run", "Rewound", time, tone="warning", metadata=metadata)
-        case records.NotUndone():
+        case run_events.NotCompensated():
             return RunEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
-        case records.Ended() if event.refusal:
+        case run_events.Ended() if event.rejection:
             title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
             return RunEntry(
-                "run", title, time, tone="error", error=str(decode_rejection(event.refusal)), metadata=caller
+                "run", title, time, tone="error", error=str(decode_rejection(event.rejection)), metadata=caller
             )
-        case records.Ended():
+        case run_events.Ended():
             return RunEntry("run", "Completed", time, tone="ok", stored=event.result)
         case _:
             return None

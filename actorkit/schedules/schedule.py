@@ -7,13 +7,15 @@ after the tick. So each tick starts one run, whichever nodes fail.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 
+from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected
-from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.ids import NO_TRACE
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import command, query
+from actorkit.persistence.decision import current_decision
+from actorkit.persistence.entity import entity_of
 from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
 from actorkit.schedules.agreement import is_in_force
 from actorkit.schedules.cron import SchedulePlan, first_tick_from, is_tick, newest_ticks, ticks_after, with_tick
@@ -32,12 +34,10 @@ from actorkit.schedules.timetable import (
     Timetable,
     Triggered,
 )
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.calls import run_message
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.names import start_call, workflow_named
 from actorkit.workflow.texts import storable
-
-if TYPE_CHECKING:
-    from actorkit.persistence.entity import Entity
 
 __all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
 
@@ -126,7 +126,7 @@ class Schedule(
             )
         if state.triggered_at is not None:
             at = max(at, state.triggered_at + timedelta(microseconds=1))
-        self.emit(Triggered(at, self.context.call.trace))
+        self.emit(Triggered(at, current_decision().call.trace))
         self._start_waiting()
         checkpoint_if_due(self)
         return Tick(at, is_manual=True).run_id(self.entity_id)
@@ -165,7 +165,7 @@ class Schedule(
     def tick(self) -> None:
         """Internal: handles the ticks that are due, or deletes a schedule that was removed."""
         # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
-        self.context.call.trace = NO_TRACE
+        current_decision().call.trace = NO_TRACE
         if self.state.plan is not None:
             self._go_on()
         elif not delete_if_possible(self):
@@ -175,7 +175,7 @@ class Schedule(
     def run_ended(self, run: str, seed: int) -> None:
         """Internal: a run of this schedule has ended."""
         if self.state.may_be_running and run == self.state.last_run:
-            self.context.call.trace = NO_TRACE
+            current_decision().call.trace = NO_TRACE
             self.emit(RunFinished(run))
             self._start_waiting()
             checkpoint_if_due(self)
@@ -221,7 +221,7 @@ class Schedule(
         state, now = self.state, self.context.now
         if state.plan is None or not self.entity_id.startswith(DECLARED):
             return False
-        members = cast("Entity", self._entity).services.members()
+        members = entity_of(self).services.provided(Cluster).members
         if is_in_force(self.entity_id.removeprefix(DECLARED), state.plan.digest, members):
             return False
         if state.problem != _UNDECLARED:
@@ -306,7 +306,7 @@ class Schedule(
             return False
         run = f"{plan.workflow}/{id}"
         # The caller who lets a waiting run start is not the one who asked for it.
-        call = self.context.call
+        call = current_decision().call
         trace, call.trace = call.trace, self.state.trace_of(tick)
         self.send(start)
         call.trace = trace
@@ -316,5 +316,4 @@ class Schedule(
         return True
 
     def _observe(self, run: str, *, probe: int = 0, cancel: bool = False) -> None:
-        arguments = f"{SCHEDULE_TYPE}/{self.entity_id}", 0, probe, cancel
-        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS["observe"], arguments))
+        self.send(run_message(run, RunEntity.observe, f"{SCHEDULE_TYPE}/{self.entity_id}", 0, probe, cancel))

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
-from actorkit.workflow.deterministic_loop import DeterministicLoop, body_loop
+from actorkit.workflow.deterministic_loop import DeterministicLoop, function_loop
 
 __all__ = ["bodies_watched", "line_in_body", "line_where_it_waits"]
 
@@ -35,7 +35,7 @@ def bodies_watched() -> Generator[None]:
     found: dict[str, str] = {}
 
     def reached(what: str, reach: Reach, caller: FrameType) -> None:
-        if body_loop() is not None and (line := line_in_body(caller)) and not _is_in_durable_library(caller):
+        if function_loop() is not None and (line := line_in_body(caller)) and not _is_in_durable_library(caller):
             found.setdefault(line, f"{what}: {_INSTEAD.get(reach, _OTHERWISE)}")
 
     with guarded(reached):

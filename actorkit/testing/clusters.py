@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from actorkit.config import SystemSettings
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
@@ -25,6 +25,7 @@ from actorkit.testing.simulation.faults import Fault, FaultPlan, swarm
 from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
+from actorkit.workflow.calls import run_call
 from actorkit.workflow.dependencies import Override
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import Follower
@@ -36,7 +37,6 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 _POLL_S = 0.05
-_ENDING: Final = entity_type_of(RunEntity).handlers["ending"]
 _SURELY_WITHIN_S = 60.0
 _LINES_KEPT = 60
 
@@ -65,7 +65,7 @@ class SimulatedClient(Follower):
         """Polls a run until it has finished. For actorkit's own use."""
         while True:
             try:
-                ending: tuple[bytes, bytes] | None = await self.begin(Call(self, pid, _ENDING, ()))
+                ending: tuple[bytes, bytes] | None = await self.begin(run_call(self, pid, RunEntity.ending))
             except (OutcomeUnknown, Overloaded, Unavailable):
                 ending = None
             if ending is not None:

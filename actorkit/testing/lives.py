@@ -32,8 +32,8 @@ from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override
-from actorkit.workflow.entity import Phase
 from actorkit.workflow.scope import under_key
+from actorkit.workflow.state import Phase
 from actorkit.workflow.work import FunctionCall
 
 __all__ = ["Acts", "Lives", "Part", "Story"]

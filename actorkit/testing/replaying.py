@@ -32,7 +32,8 @@ from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override
-from actorkit.workflow.entity import Began, RunEntity, Told
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Began, Progressed
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError, Returned
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
 from actorkit.workflow.run_context import Run, digest_of
@@ -184,9 +185,9 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
         for outcome in outcomes[never_began:]:
             after = f"{outcome.name}#{outcome.number}"
             try:
-                execution.tell(outcome)
-            except NonDeterminismError as unfit:
-                places.append(_Place(after, [_Asked("its end", b"", str(unfit), "")]))
+                execution.deliver(outcome)
+            except NonDeterminismError as error:
+                places.append(_Place(after, [_Asked("its end", b"", str(error), "")]))
                 break
             places.append(execution.place(after))
         execution.close()
@@ -199,7 +200,7 @@ def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began
     outcomes: list[StepOutcome] = []
     data = b""
     for event in (_codec.decode(*event) for event in events):
-        if isinstance(event, Told):
+        if isinstance(event, Progressed):
             data += event.outcomes
             if event.count:
                 outcomes, data = outcomes + decode_outcomes(data), b""

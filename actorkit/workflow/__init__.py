@@ -3,8 +3,8 @@
 Read in this order:
 
 - ``declaration``, ``run``, ``steps``, ``reference``: the API.
-- ``execution`` runs one workflow function on a ``body_loop`` and gives it ``outcomes``. It does no I/O.
+- ``execution`` runs one workflow function on a ``function_loop`` and gives it ``outcomes``. It does no I/O.
 - ``history`` is the entity that stores a run; ``records`` has its events and its state.
-- ``runner`` makes a ``drive`` for each run in memory. The drive connects the execution to ``dispatching`` (steps),
+- ``runner`` makes a ``coordinator`` for each run in memory. The drive connects the execution to ``dispatching`` (steps),
   ``signals`` and ``saving``.
 """

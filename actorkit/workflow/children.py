@@ -10,7 +10,7 @@ from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.serialization.encoding import Encoding
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.calls import run_call, run_entity
 from actorkit.workflow.outcomes import decode_rejection
 
 if TYPE_CHECKING:
@@ -40,9 +40,9 @@ class Child:
     def result(self) -> Any:
         """The result of the run, which has ended. Raises its rejection."""
         assert self._ending is not None
-        result, refusal = self._ending
-        if refusal:
-            raise decode_rejection(refusal)
+        result, rejection = self._ending
+        if rejection:
+            raise decode_rejection(rejection)
         return self._reply.decode(result)
 
     async def wait(self, start: Call[bool] | None) -> Any:
@@ -63,9 +63,9 @@ class Child:
 
     async def _wind_up(self, started: Step[Any] | None) -> None:
         if started is not None:
-            if (await started.settle()).refusal:
+            if (await started.wait_for_outcome()).rejection:
                 return
             # A run that has ended or committed rejects this.
             with suppress(Rejected):
-                await Call[None](self._execution, self._pid, HANDLERS["cancel"], ())
+                await run_call(self._execution, self._pid, run_entity().cancel)
         self._ending = await self._execution.follow(self._pid, has_ended=False)

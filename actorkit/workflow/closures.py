@@ -44,11 +44,15 @@ async def guarded(
     execution: FunctionExecution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
 ) -> Any:
     """Calls a closure, and raises ``HoldRun`` if it has changed one of these variables of the workflow function."""
-    told, snapshot = execution.told, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
+    outcome_count, snapshot = execution.outcome_count, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
 
     def check() -> None:
         # After another outcome the workflow function has run, and may have made the change itself.
-        change = next(snapshot.changes(), None) if execution.told == told and not execution.is_closed else None
+        change = (
+            next(snapshot.changes(), None)
+            if execution.outcome_count == outcome_count and not execution.is_closed
+            else None
+        )
         if change is not None:
             raise HoldRun(
                 f"The closure has changed the workflow function's variable `{change[0]}`. A replay does not call the "

@@ -58,12 +58,12 @@ class Compensation:
         step, child = self.step, self.child
         if step is None or (isinstance(step.work, Wait) and step.is_abandoned and step.outcome is None):
             return None
-        outcome = await step.settle()
-        if step.surely_refused or (child is not None and not child.has_returned):
+        outcome = await step.wait_for_outcome()
+        if step.surely_rejected or (child is not None and not child.has_returned):
             return None
         if self._call is not None:
             return self._call
-        if child is None and outcome.refusal:
+        if child is None and outcome.rejection:
             raise StepFailed("it has failed as often as it may, and may have happened all the same")
         return cast("Coroutine[Any, Any, object]", self.by(step.value if child is None else child.result()))
 
@@ -85,7 +85,7 @@ class Compensations:
         """The steps whose entry in ``pending`` has changed since the last save."""
         self.called: list[tuple[str, str]] = []
         """The steps whose compensation was called, each with its name."""
-        self.not_undone: list[tuple[str, str]] = []
+        self.not_compensated: list[tuple[str, str]] = []
         """Steps whose compensation was rejected, each with the reason."""
 
     def begun(self, compensation: Compensation, step: Step[Any]) -> None:
@@ -126,9 +126,9 @@ class Compensations:
                     self.called.append((step.key, self.pending.get(step.key) or compensation.name))
                     compensating.set(step.key)
                     await call
-            except Rejected as refusal:
+            except Rejected as rejection:
                 assert step is not None
-                self.not_undone.append((step.key, storable(str(refusal))))
+                self.not_compensated.append((step.key, storable(str(rejection))))
             compensating.set("")
             # A compensation may have added or dropped others.
             if self.stack and self.stack[-1] is compensation:

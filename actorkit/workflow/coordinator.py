@@ -10,29 +10,22 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Unpack, cast
 
 import msgspec
 import structlog
 
 from actorkit.errors import CallError, EventError, JournalError
 from actorkit.ids import PersistenceId, Trace
-from actorkit.persistence.calls import Call
 from actorkit.serialization.encoding import check_size
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.calls import run_call
 from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.deterministic_loop import NEVER_US
-from actorkit.workflow.entity import (
-    GIVEN_MAX_BYTES,
-    HANDLERS,
-    TOO_LONG,
-    Activity,
-    CancelledBefore,
-    HistorySummary,
-    Late,
-)
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Attempts, Began, PendingSignal
 from actorkit.workflow.execution import (
     Ending,
     Failed,
@@ -43,14 +36,15 @@ from actorkit.workflow.execution import (
     Returned,
 )
 from actorkit.workflow.identity import scopes_of
-from actorkit.workflow.outcomes import CANCELLED, OVERTAKING, StepOutcome, encode_checked_rejection
+from actorkit.workflow.messages import TOO_LONG, Activity, CancelledBefore, HistorySummary, StaleExecution
+from actorkit.workflow.outcomes import CANCELLED, GIVEN_MAX_BYTES, OVERTAKING, StepOutcome, encode_checked_rejection
 from actorkit.workflow.parts import Channels
-from actorkit.workflow.progress_saver import ProgressSaver
+from actorkit.workflow.progress_saver import LastSave, ProgressSaver
 from actorkit.workflow.replay import HistoryReader, prepare, replay
 from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.services import RunServices
 from actorkit.workflow.signals import Signals, waiting_for
-from actorkit.workflow.state import Attempts, Began, PendingSignal, Phase
+from actorkit.workflow.state import Phase
 from actorkit.workflow.step_dispatcher import StepDispatcher
 from actorkit.workflow.texts import located_error_text, storable
 from actorkit.workflow.work import Step, Wait
@@ -118,10 +112,10 @@ class RunCoordinator:
         fence = shard.number, shard.tenure
         self._saver = ProgressSaver(services.region, pid, fence, channels)
         self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
-        self._steps.changed = self._go_on
+        self._steps.changed = self._proceed
         self._signals = Signals()
         self._execution: FunctionExecution | None = None
-        self._hears_after = _NEVER
+        self._signals_after = _NEVER
         """The number of outcomes after which the body is told signals, whatever may have begun before."""
         self._extended_at = 0
         self._replayed = _Replayed()
@@ -138,13 +132,13 @@ class RunCoordinator:
 
     # ---------------------------------------------------------------------------------------------------- begin and end
 
-    def begin(self, began: Began | None, hears_after: int) -> None:
+    def begin(self, began: Began | None, signals_after: int) -> None:
         """Runs the workflow function from its beginning, or replays it from the journal."""
         entity = self._services.region.memory.here.get(self._pid)
         # A signal may have been accepted while the beginning was being stored.
         if began is None or entity is None or entity.state is None or entity.state.signals:
-            self._hears_after = hears_after
-            self._services.begin_task(self._take_up())
+            self._signals_after = signals_after
+            self._services.begin_task(self._recover())
         else:
             # Not in the turn in which the history learns that it has begun: what the body does is no matter of that.
             self._services.loop.call_soon(self._begin, began)
@@ -155,11 +149,11 @@ class RunCoordinator:
         self._saver.began_at = began.at
         try:
             self._run(began.rules, began, False)
-        except NonDeterminismError as unfit:
-            self._hold(str(unfit))
+        except NonDeterminismError as error:
+            self._hold(str(error))
             return
         self.is_live = True
-        self._go_on()
+        self._proceed()
 
     def close(self, *, cancel: bool = True, parks: bool = False) -> None:
         """Drops the run from memory. ``cancel``: its running step functions are cancelled."""
@@ -171,40 +165,42 @@ class RunCoordinator:
         self._saver.close()
         if (execution := self._execution) is not None:
             parked = _Parked(execution, self._saver, self._replayed) if parks else None
-            if parked is None or not self._services.parking.park(self._stream, parked, execution.told, parked.close):
+            if parked is None or not self._services.parking.park(
+                self._stream, parked, execution.outcome_count, parked.close
+            ):
                 self._replayed.is_replaying = True
                 execution.close()
         self.channels.changed(None)
         self._services.left(self._stream)
 
-    def start_over(self, hears_after: int = _NEVER) -> None:
+    def start_over(self, signals_after: int = _NEVER) -> None:
         """Replays the run from the journal, if this node still owns it. Its shard may have moved away and back."""
         if not self._closed:
             self.close()
-            self._services.take_up_again(self._stream, AGAIN_S, hears_after)
+            self._services.execute_later(self._stream, AGAIN_S, signals_after)
 
-    def _leave(self, *, goes_on: bool, parks: bool = False) -> None:
+    def _leave(self, *, continues: bool, parks: bool = False) -> None:
         """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
         if not self._closed:
             self.close(parks=parks)
-            if goes_on or self._is_woken or self.is_wanted:
-                self._services.take_up_again(self._stream, 0, _NEVER)
+            if continues or self._is_woken or self.is_wanted:
+                self._services.execute_later(self._stream, 0, _NEVER)
 
-    async def _take_up(self) -> None:
+    async def _recover(self) -> None:
         """Reads the journal, and tells the body all that it was told before."""
         try:
-            situation = await self._situation()
-            if self._closed or self._unpark(situation):
+            summary = await self._read_summary()
+            if self._closed or self._unpark(summary):
                 return
-            if situation.is_over:
-                self._leave(goes_on=False)
+            if summary.is_over:
+                self._leave(continues=False)
                 return
-            self._resume(situation)
-            if self._overtakes(situation):
+            self._resume(summary)
+            if self._overtakes(summary):
                 return
-            reader = await self._replay(situation)
-        except NonDeterminismError as unfit:
-            self._hold(str(unfit))
+            reader = await self._replay(summary)
+        except NonDeterminismError as error:
+            self._hold(str(error))
         except (CallError, JournalError) as error:
             _log.warning("workflow.not_taken_up", run=self._stream, why=str(error))
             self.start_over()
@@ -216,32 +212,32 @@ class RunCoordinator:
             if execution is not None and not self._closed:
                 self._saver.compare_compensations(execution, reader.compensations)
                 self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
-                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if situation.rewinds else None
+                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if summary.rewinds else None
                 self._go_live(execution, execution.asked(), reader.attempts)
 
-    def _resume(self, situation: HistorySummary, parked: ProgressSaver | None = None) -> None:
-        self._saver.resume(situation, parked)
-        self._signals.resume(situation.signals, situation.signalled)
-        self._extended_at = situation.extended_at
+    def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
+        self._saver.resume(summary, parked)
+        self._signals.resume(summary.signals, summary.signalled)
+        self._extended_at = summary.extended_at
 
     def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
         self._suspects.update(step.suspect for step in asked if step.suspect is not None)
         if (after_rewind := self._replayed.after_rewind) is not None:
             asked = after_rewind.admit(execution, asked)
-        self._steps.resume(asked, execution.told, attempts, self._replayed.dropped)
+        self._steps.resume(asked, execution.outcome_count, attempts, self._replayed.dropped)
         self.is_live = True
-        self._go_on()
+        self._proceed()
 
-    def _unpark(self, situation: HistorySummary) -> bool:
+    def _unpark(self, summary: HistorySummary) -> bool:
         """Continues the run's parked execution. False: there is none that has exactly this history."""
         parked = cast("_Parked | None", self._services.parking.take(self._stream))
         if parked is None:
             return False
         execution = parked.execution
-        if situation.is_over or situation.rules != execution.rules or not parked.saver.has_stored(situation):
+        if summary.is_over or summary.rules != execution.rules or not parked.saver.has_stored(summary):
             parked.close()
             return False
-        self._resume(situation, parked.saver)
+        self._resume(summary, parked.saver)
         self._replayed = parked.replayed
         if self._replayed.after_rewind is not None:
             self._replayed.after_rewind.forget_steps()
@@ -249,15 +245,20 @@ class RunCoordinator:
         self._go_live(execution, [step for step in execution.open.values() if not isinstance(step.work, Wait)], {})
         return True
 
-    def _overtakes(self, situation: HistorySummary) -> bool:
+    def _overtakes(self, summary: HistorySummary) -> bool:
         """Lets a cancellation overtake the newest stored outcome, if that makes the function return or commit.
 
         True: it does, and the run starts over. Raises ``NonDeterminismError`` if the function commits even earlier.
         """
         cancel = self._signals.cancel
-        if cancel is None or situation.committed or not situation.told or self._hears_after >= situation.told:
+        if (
+            cancel is None
+            or summary.committed
+            or not summary.outcome_count
+            or self._signals_after >= summary.outcome_count
+        ):
             return False
-        if self._hears_after < situation.told - 1:
+        if self._signals_after < summary.outcome_count - 1:
             raise NonDeterminismError(
                 "The run was cancelled, but the code calls commit() before steps that the history already has. Commit "
                 "after those steps, or terminate the run."
@@ -266,47 +267,52 @@ class RunCoordinator:
         self._saver.save(None, Activity(), lambda _: self.start_over())
         return True
 
-    async def _replay(self, situation: HistorySummary) -> HistoryReader:
-        self._replayed.is_replaying = situation.version > situation.began_at
+    async def _replay(self, summary: HistorySummary) -> HistoryReader:
+        self._replayed.is_replaying = summary.version > summary.began_at
         # With a negative number it would commit before it can be told anything: so its body never runs.
-        cancel = self._signals.cancel if not situation.told and self._hears_after < 0 else None
+        cancel = self._signals.cancel if not summary.outcome_count and self._signals_after < 0 else None
 
         def start(began: Began, never_began: bool) -> FunctionExecution:
             if cancel is not None:
                 self._signals.pending.remove(cancel)
                 self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel)
-            execution = self._run(situation.rules, began, never_began or cancel is not None)
+            execution = self._run(summary.rules, began, never_began or cancel is not None)
             if self._closed:
                 execution.close()
             return execution
 
-        reader = HistoryReader(self._services.store, self._stream, situation)
+        reader = HistoryReader(self._services.store, self._stream, summary)
         await replay(reader, start)
         return reader
 
     def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> FunctionExecution:
         """Makes an execution, and runs it until it waits. Raises ``NonDeterminismError``."""
         replayed = self._replayed
-        execution, body = prepare(self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying)
+        execution, coroutine = prepare(
+            self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
+        )
         self._saver.key_scopes = scopes_of(began, rules)
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:
             self._attach(execution)
-        execution.run(body, cancelled=cancelled)
+        execution.run(coroutine, cancelled=cancelled)
         return execution
 
     def _attach(self, execution: FunctionExecution) -> None:
         self._execution = execution
-        execution.on_said, self.channels.told = self.channels.say, lambda: execution.told
+        execution.on_publish, self.channels.outcome_count = (
+            self.channels.add_from_function,
+            lambda: execution.outcome_count,
+        )
 
-    def _situation(self) -> asyncio.Future[HistorySummary]:
+    def _read_summary(self) -> asyncio.Future[HistorySummary]:
         region = self._services.region
-        return region.begin(Call(region, self._pid, HANDLERS["situation"], ()))
+        return region.begin(run_call(region, self._pid, RunEntity.summary))
 
     # --------------------------------------------------------------------------------------------- asked by the runner
 
-    def hear(self, signal: PendingSignal) -> None:
+    def receive_signal(self, signal: PendingSignal) -> None:
         """Takes a signal that the history is accepting. The function receives it before any later outcome."""
         self._is_woken = True
         if signal.number <= self._signals.newest:
@@ -316,29 +322,29 @@ class RunCoordinator:
         # A timer that has not fired by now has not ended any wait.
         self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
         # The history is in the middle of a command.
-        self._services.loop.call_soon(self._go_on)
+        self._services.loop.call_soon(self._proceed)
 
-    def signalled(self) -> None:
+    def verify_history(self) -> None:
         """Checks that the history is still that of this drive. The runner may have missed what was stored."""
         self._is_woken = True
         if self.is_live:
-            self._situation().add_done_callback(self._compare_history)
+            self._read_summary().add_done_callback(self._compare_history)
 
     def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
         has_failed = asked.cancelled() or asked.exception() is not None
         if self.is_live and (has_failed or asked.result().is_over or asked.result().began_at != self._saver.began_at):
             self.start_over()
 
-    def look_around(self) -> None:
+    def poll(self) -> None:
         """Called periodically: saves the run's progress for observers, and passivates an idle parent."""
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()
         elif self.is_live and execution is not None:
-            if self._saver.has_news(execution) or execution.compensations.changed:
+            if self._saver.has_unsaved(execution) or execution.compensations.changed:
                 self._save()
             if self._steps.children and not self._steps.is_busy:
-                self._go_on()
+                self._proceed()
 
     def activity(self) -> Activity:
         """What the run is doing."""
@@ -358,7 +364,7 @@ class RunCoordinator:
 
     # ----------------------------------------------------------------------------------------------------- what is next
 
-    def _go_on(self) -> None:
+    def _proceed(self) -> None:
         """Tells the body all that is new, begins the steps that it asks for, and stores what they rest on."""
         execution, steps = self._execution, self._steps
         if not self.is_live or execution is None:
@@ -367,7 +373,7 @@ class RunCoordinator:
             self.start_over()
             return
         while True:
-            self._tell_news(execution)
+            self._deliver_outcomes(execution)
             if steps.why_held:
                 self._hold(steps.why_held)
                 return
@@ -382,18 +388,18 @@ class RunCoordinator:
             if self._suspects:
                 self._check_suspects(execution)
             else:
-                steps.begin(execution.told)
+                steps.begin(execution.outcome_count)
             if not steps.outcomes:
                 break
         self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
         elif steps.is_busy:
-            self._stay(execution, is_awaited=steps.has_gated)
+            self._stay_in_memory(execution, is_awaited=steps.has_blocked)
         else:
-            self._rest(execution)
+            self._wait_or_passivate(execution)
 
-    def _tell_news(self, execution: FunctionExecution) -> None:
+    def _deliver_outcomes(self, execution: FunctionExecution) -> None:
         steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
         while True:
             asked = execution.asked()
@@ -405,26 +411,26 @@ class RunCoordinator:
                 steps.abandon(step)
             if execution.ending is not None:
                 return
-            news = None
+            delivery = None
             if signals.pending or not steps.outcomes:
-                news = signals.next_outcome(
+                delivery = signals.next_outcome(
                     execution,
                     self._services.clock.wall_us(),
                     timers_only=bool(signals.pending) and self._is_catching_up(execution),
-                    cancel_first=execution.told >= self._hears_after,
+                    cancel_first=execution.outcome_count >= self._signals_after,
                     step_has_ended=bool(steps.outcomes),
                 )
-            if news is None:
+            if delivery is None:
                 if not steps.outcomes:
                     return
                 outcome = steps.outcomes.popleft()
-                news = outcome if after_rewind is None else after_rewind.restored(outcome), None
+                delivery = outcome if after_rewind is None else after_rewind.restored(outcome), None
             self._active_s = self._services.loop.time()
-            self._saver.add(*news)
+            self._saver.add(*delivery)
             try:
-                execution.tell(news[0])
-            except NonDeterminismError as unfit:
-                execution.ending = Failed(unfit)
+                execution.deliver(delivery[0])
+            except NonDeterminismError as error:
+                execution.ending = Failed(error)
 
     def _is_catching_up(self, execution: FunctionExecution) -> bool:
         """True if the drive before this one may have begun what comes next, without having stored why.
@@ -432,23 +438,23 @@ class RunCoordinator:
         It has if all goes as it went then. So nothing else is told until then: a cancelled run would not ask for those
         steps again, and never undo them.
         """
-        if execution.told >= min(self._steps.surely_new, self._hears_after) or len(execution.open) != 1:
+        if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
             return False
         (step,) = execution.open.values()
         return step.is_command and execution.loop.next_timer_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
         """True if the history is over its limit. A run that is cancelled or ends gets room to compensate each step."""
-        counted = execution.told - max(self._extended_at, 2 * (execution.winds_up_since or 0))
+        counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
-    def _stay(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
+    def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
         """Keeps the run in memory."""
-        if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_news(execution):
+        if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
             self._save()
         self._set_timer(execution.loop.next_timer_us)
 
-    def _rest(self, execution: FunctionExecution) -> None:
+    def _wait_or_passivate(self, execution: FunctionExecution) -> None:
         """Lets a run with no step under way wait for a signal, a timer or its children."""
         services, children = self._services, self._steps.children
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
@@ -458,10 +464,10 @@ class RunCoordinator:
                 "timers."
             )
         elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
-            self._stay(execution, is_awaited=True)
+            self._stay_in_memory(execution, is_awaited=True)
         elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
             # Each wake-up asks all children, so a parent of many stays for longer.
-            self._stay(execution, is_awaited=False)
+            self._stay_in_memory(execution, is_awaited=False)
         else:
             wake_us = NEVER_US if timer_us is None else timer_us
             if children:
@@ -477,23 +483,23 @@ class RunCoordinator:
             self._timer = None
         if at_us is not None:
             delay_s = min(max((at_us - self._services.clock.wall_us()) / 1e6, 0.0), _TIMER_MAX_S)
-            self._timer = at_us, self._services.loop.call_later(delay_s, self._time_passes)
+            self._timer = at_us, self._services.loop.call_later(delay_s, self._on_timer)
 
-    def _time_passes(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self._go_on()
+        self._proceed()
 
     # --------------------------------------------------------------------------------------------- cleanups and defects
 
     def _check_suspects(self, execution: FunctionExecution) -> None:
         """Starts the trial of ``defects`` once the history leads to the steps in question."""
-        if not self._is_checking and self._saver.stored == execution.told:
+        if not self._is_checking and self._saver.stored == execution.outcome_count:
             self._is_checking = True
             self._services.begin_task(self._check(execution.rules, set(self._suspects)))
 
     async def _check(self, rules: int, suspects: set[object]) -> None:
         try:
-            read = partial(HistoryReader, self._services.store, self._stream, await self._situation())
+            read = partial(HistoryReader, self._services.store, self._stream, await self._read_summary())
             defect = await escaping_defect(read, partial(self._run, rules, is_trial=True))
         except (CallError, JournalError, EventError):
             self.start_over()
@@ -502,13 +508,13 @@ class RunCoordinator:
         self._checked |= suspects
         self._suspects -= suspects
         if defect is None:
-            self._go_on()
+            self._proceed()
         elif self.is_live:
             self._hold(located_error_text(defect))
 
     # ------------------------------------------------------------------------------------------------------ the history
 
-    def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Any) -> None:
+    def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[LastSave]) -> None:
         """Stores the progress. Any other phase than ``RUNNING`` makes it the last save of this drive."""
         execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
         activity = activity or self.activity()
@@ -522,17 +528,19 @@ class RunCoordinator:
             return
         if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
             # It is told just before the outcome that has made it decide.
-            self.start_over(hears_after=(execution.committed_after if execution.committed else execution.told) - 1)
+            self.start_over(
+                signals_after=(execution.committed_after if execution.committed else execution.outcome_count) - 1
+            )
         elif error is not None:
-            if not isinstance(error, Late):
+            if not isinstance(error, StaleExecution):
                 _log.warning("workflow.not_stored", run=self._stream, why=str(error))
             self.start_over()
         elif phase != Phase.RUNNING:
             if self.last_phase == Phase.DONE and self._signals.pending:
                 self._log_unreceived()
-            self._leave(goes_on=answer.result(), parks=phase == Phase.WAITING)
+            self._leave(continues=answer.result(), parks=phase == Phase.WAITING)
         else:
-            self._go_on()
+            self._proceed()
 
     def _log_unreceived(self) -> None:
         # No class has a name with brackets, as the grants of limits do.
@@ -551,11 +559,11 @@ class RunCoordinator:
         if not self._steps.stop_all():
             self._set_timer(None)
             return
-        more: dict[str, Any] = {"not_undone": tuple(execution.compensations.not_undone)}
+        more: LastSave = {"not_compensated": tuple(execution.compensations.not_compensated)}
         activity = Activity()
         try:
             if isinstance(ending, FunctionRejected):
-                more["refusal"], activity = encode_checked_rejection(ending.refusal), Activity(self._last_step())
+                more["rejection"], activity = encode_checked_rejection(ending.rejection), Activity(self._last_step())
             elif isinstance(ending, Replaced):
                 more["again"] = ending.again
             else:

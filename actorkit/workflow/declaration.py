@@ -6,18 +6,23 @@ import inspect
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.entity import GIVEN_MAX_BYTES, Beginning, RunEntity
+from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.calls import run_entity
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
 from actorkit.workflow.steps import visible_names
+
+if TYPE_CHECKING:
+    from actorkit.workflow.entity import RunEntity
 
 __all__ = ["Workflow", "workflow"]
 
@@ -66,7 +71,10 @@ class Workflow(Generic[P, R]):
         self.__doc__ = function.__doc__
         posted = PostedCommands(self.name, function, self.signature, self.beginning)
         self.runs: type[RunEntity] = type(
-            function.__name__, (RunEntity,), {"workflow": self, "__keep__": keep, "__posted__": posted}, name=self.name
+            function.__name__,
+            (run_entity(),),
+            {"workflow": self, "__keep__": keep, "__posted__": posted},
+            name=self.name,
         )
         """The entity class that stores the runs."""
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NoReturn
 
+from actorkit.workflow.events import Began
 from actorkit.workflow.execution import Failed, FunctionExecution, NonDeterminismError, leaves
 from actorkit.workflow.replay import HistoryReader, replay
-from actorkit.workflow.state import Began
 
 __all__ = ["escaping_defect"]
 

@@ -22,7 +22,7 @@ from actorkit._util.bare_loop import BareLoop, Reach
 from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
 from actorkit.workflow.generators import Generators
 
-__all__ = ["NEVER_US", "DeterministicLoop", "body_loop"]
+__all__ = ["NEVER_US", "DeterministicLoop", "function_loop"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -179,7 +179,7 @@ class DeterministicLoop(BareLoop):
                 return
 
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> bool:
-        if body_loop() is not self:
+        if function_loop() is not self:
             return False
         if self._rules > 1:
             self.clean_up(_closed(generator))
@@ -202,8 +202,8 @@ class DeterministicLoop(BareLoop):
         if self.tasks:
             self._close_tasks()
         self.generators.take_all()
-        for held in (self.tasks, self.cleanups, self._made_ahead, self._ready, self._timers):
-            held.clear()
+        for collection in (self.tasks, self.cleanups, self._made_ahead, self._ready, self._timers):
+            collection.clear()
         # Without cycles the memory of an evicted run is freed at once.
         self.owner = self._outer_error = None
 
@@ -307,12 +307,14 @@ class DeterministicLoop(BareLoop):
             "code into a function marked with @step, and await it."
         )
 
-    def _has_no_life(self, *_: Any, **__: Any) -> Any:
+    def _reject_life_cycle(self, *_: Any, **__: Any) -> Any:
         """Refuses to manage the loop: only the runner of the body starts and ends it."""
         raise self.refusal("the loop's own life cycle", Reach.THREADS)
 
-    run_forever = run_until_complete = stop = close = shutdown_asyncgens = shutdown_default_executor = _has_no_life
-    set_task_factory = set_exception_handler = set_debug = default_exception_handler = _has_no_life
+    run_forever = run_until_complete = stop = close = shutdown_asyncgens = shutdown_default_executor = (
+        _reject_life_cycle
+    )
+    set_task_factory = set_exception_handler = set_debug = default_exception_handler = _reject_life_cycle
 
     def get_task_factory(self) -> None:
         return None
@@ -330,7 +332,7 @@ class DeterministicLoop(BareLoop):
         return False
 
 
-def body_loop() -> DeterministicLoop | None:
+def function_loop() -> DeterministicLoop | None:
     """The loop of the current workflow function, if there is one."""
     loop = current_loop()
     return loop if isinstance(loop, DeterministicLoop) else None

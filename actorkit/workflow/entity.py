@@ -11,11 +11,9 @@ cancellation is pending.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
-from itertools import product
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Protocol, Self, cast
 
 import msgspec
 
@@ -25,70 +23,58 @@ from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.commands import command, query
+from actorkit.persistence.commands import HandlerDeclaration, command, query
+from actorkit.persistence.decision import current_decision
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.entity import entity_of
+from actorkit.persistence.features import UsesFeature
 from actorkit.persistence.housekeeping import delete_if_possible
-from actorkit.serialization.encoding import CONTENT_MAX_BYTES
-from actorkit.serialization.signatures import Signature
+from actorkit.workflow.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.causes import encode_cause
-from actorkit.workflow.failures import KEEPS_INTERRUPTING
-from actorkit.workflow.identity import first_seed, key_scope, next_seed
-from actorkit.workflow.observing import run_continues, run_ended
-from actorkit.workflow.outcomes import REWOUND, StepOutcome, encode_outcomes, rejection_as_stored
-from actorkit.workflow.parts import ChannelParts, Cut
-from actorkit.workflow.state import (
+from actorkit.workflow.environment import RunEnvironment, RunRow
+from actorkit.workflow.events import (
     PIECE_BYTES,
-    RULES,
-    Attempts,
     Began,
-    Beginning,
     Committed,
     Ended,
-    Heard,
-    NotUndone,
+    NotCompensated,
     PartsPublished,
     PendingSignal,
-    Phase,
+    Progressed,
     Rewound,
     RunHeld,
-    RunState,
+    SignalConsumed,
     Signalled,
     Superseded,
-    Told,
     Waits,
 )
+from actorkit.workflow.failures import KEEPS_INTERRUPTING
+from actorkit.workflow.identity import first_seed, key_scope, next_seed
+from actorkit.workflow.messages import (
+    TOO_LONG,
+    Activity,
+    CancelledBefore,
+    Expiry,
+    HistorySummary,
+    RunProgress,
+    RunStatus,
+    StaleExecution,
+    summary_of,
+)
+from actorkit.workflow.observing import run_continues, run_ended
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, REWOUND, StepOutcome, encode_outcomes, rejection_as_stored
+from actorkit.workflow.parts import Cut
+from actorkit.workflow.replay_rules import RULES
+from actorkit.workflow.state import Phase, RunState
 from actorkit.workflow.texts import storable
 
 if TYPE_CHECKING:
-    from actorkit.persistence.entity import Entity
     from actorkit.persistence.features import JournalFeatures
 
-__all__ = [
-    "GIVEN_MAX_BYTES",
-    "HANDLERS",
-    "TOO_LONG",
-    "Activity",
-    "Advance",
-    "Began",
-    "Beginning",
-    "CancelledBefore",
-    "Ended",
-    "Expiry",
-    "HistorySummary",
-    "Late",
-    "NotUndone",
-    "Phase",
-    "RunEntity",
-    "RunHeld",
-    "RunStatus",
-    "Told",
-    "Waits",
-    "summary_of",
-]
+__all__ = ["HANDLERS", "RunEntity"]
 
-GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
-"""The most that arguments, a signal or a result take: they stand in events, with a little beside them."""
-TOO_LONG: Final = "its history has grown too long"
+P = ParamSpec("P")
+
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 _WATCHERS_MAX: Final = 1_000
@@ -98,29 +84,7 @@ _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
 """A run that begins anew more often keeps its earlier histories for up to a sixteenth longer than ``keep``."""
-_VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
-"""How far a workflow's version may have changed since a call of it was stored."""
 _EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class Late(Rejected, code="actorkit.run-late", remembered=False):
-    """Another node is executing the run."""
-
-
-class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
-    """The run was cancelled before its decision, which does not hold."""
-
-
-class Activity(msgspec.Struct, frozen=True):
-    """What a run is doing. The fields are those of ``RunStatus``."""
-
-    step: str = ""
-    attempt: int = 0
-    error: str = ""
-    why: str = ""
-    waiting_for: tuple[str, ...] = ()
-    failures: int = 0
-    """The number of failed attempts of the step."""
 
 
 class LiveRun(Protocol):
@@ -131,7 +95,7 @@ class LiveRun(Protocol):
     last_phase: str
     """``DONE`` or ``REFUSED`` once the function and its compensations have ended; empty until then."""
 
-    def hear(self, signal: PendingSignal) -> None:
+    def receive_signal(self, signal: PendingSignal) -> None:
         """Takes a signal that is not durable yet."""
         ...
 
@@ -142,146 +106,43 @@ class LiveRun(Protocol):
         ...
 
 
-class Advance(msgspec.Struct, frozen=True):
-    """The progress of a run since its last save."""
-
-    began_at: int
-    after: bytes
-    """The digest of all outcomes that were stored before, as ``chained`` gives it."""
-    phase: str
-    """``DONE`` for any end."""
-    activity: Activity
-    count: int = 0
-    outcomes: bytes = b""
-    """The ``count`` new outcomes, as a MessagePack array."""
-    heard: tuple[int, ...] = ()
-    """The signals among them."""
-    committed_after: int | None = None
-    waits: tuple[tuple[str, bytes], ...] = ()
-    """The signals that it waits for, each with what it has to be about."""
-    attempts: tuple[Attempts, ...] = ()
-    compensations: tuple[tuple[str, str], ...] = ()
-    channels: tuple[ChannelParts, ...] = ()
-    """The parts that it has published."""
-    wake_us: int = 0
-    """The time at which a run that leaves memory is woken; 0: at none."""
-    children: tuple[str, ...] = ()
-    """The runs whose end wakes it."""
-    result: bytes = b""
-    refusal: bytes = b""
-    not_undone: tuple[tuple[str, str], ...] = ()
-    again: Beginning | None = None
-    checksums: tuple[int, ...] = ()
-    """The checksums of the ``heard`` signals."""
-
-
-class HistorySummary(msgspec.Struct, frozen=True):
-    """The state of a run beside its outcomes."""
-
-    began_at: int
-    """The sequence of the event that its history begins with."""
-    version: int
-    """The entity's version."""
-    told: int
-    chain: bytes
-    """The digest of all outcomes."""
-    committed: bool
-    waits: tuple[tuple[str, bytes], ...]
-    published: int
-    said: int
-    signals: tuple[PendingSignal, ...]
-    is_over: bool
-    rules: int = 1
-    extended_at: int = 0
-    rewinds: tuple[int, ...] = ()
-    channels: dict[str, tuple[int, int]] = {}
-    """``published`` and ``said`` of each named channel."""
-    cuts: tuple[Cut, ...] = ()
-    signalled: int = 0
-    """The number of the newest signal."""
-    removals: int = 0
-    """The number of runs of this id that retention had removed before."""
-
-
-class RunStatus(msgspec.Struct, frozen=True):
-    """The phase of a run, and what the run is doing."""
-
-    phase: str
-    """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if it was never started, or was removed."""
-    why: str
-    """Why the run is not progressing, or why it was rejected, in words."""
-    waits: dict[str, str]
-    """The signals that the run waits for, each with the digest of its `about` value, which may be empty."""
-    step: str = ""
-    """The current step, such as `charge` or `Wallet.hold`. Among concurrent steps, a failing one is shown."""
-    attempt: int = 0
-    """The current attempt of that step, from 1; between two attempts, the one that has failed."""
-    error: str = ""
-    """The last error of that step."""
-    waiting_for: tuple[str, ...] = ()
-    """The signals, runs and timer that the run waits for, for people: ``signal Approval about 'o-17'``."""
-
-
-class Expiry(msgspec.Struct, frozen=True):
-    """What retention has to know of a finished run before it has the run delete itself."""
-
-    deleted_at: int = 0
-    """The sequence of the deletion; 0: the run is still there."""
-    parents: tuple[str, ...] = ()
-    """The runs that may still want its result."""
-    removals: int | None = None
-    """The number of removed runs of this id with which it began, if that is known."""
-
-
-def summary_of(state: RunState, version: int) -> HistorySummary:
-    """Returns what a replay needs to know about a run in this state."""
-    return HistorySummary(
-        state.began_at,
-        version,
-        state.told,
-        state.chain,
-        state.committed,
-        state.waits,
-        state.published,
-        state.said,
-        tuple(state.signals),
-        not state.phase or state.is_over,
-        state.rules,
-        state.extended_at,
-        state.rewinds,
-        dict(state.channels),
-        state.cuts,
-        state.signalled,
-        state.removals or 0,
-    )
-
-
-def _is_absent(state: RunState) -> bool:
-    return not state.phase
-
-
 class RunEntity(
     PersistentActor[
         RunState,
         Began
-        | Told
+        | Progressed
         | Rewound
         | Committed
         | Superseded
         | Signalled
-        | Heard
+        | SignalConsumed
         | Waits
         | PartsPublished
         | RunHeld
-        | NotUndone
+        | NotCompensated
         | Ended,
-    ]
+    ],
+    name="RunHistory",
 ):
     """One run. Each workflow has a subclass of its own, named as the workflow is."""
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
-    __is_absent__: ClassVar[Any] = staticmethod(_is_absent)
+    _removals: int | None = 0
+    """For a run that has not begun: how often retention has removed its id. ``None`` if the journal keeps no count."""
+
+    def __needs_preload__(self, state: RunState) -> bool:
+        """Return True for a run that has not begun, if retention may have removed an earlier run of its id."""
+        return not state.phase and (self.__keep__ is not None or self._features.was_used("retention"))
+
+    @classmethod
+    async def __preload__(cls, actors: Sequence[Self]) -> None:
+        """Read how often retention has removed the id of each run."""
+        services = entity_of(actors[0]).services
+        streams = [entity_of(actor).stream for actor in actors]
+        counts = await services.provided(RunEnvironment).removals(services.store, streams)
+        for actor, count in zip(actors, counts, strict=True):
+            actor._removals = count  # noqa: SLF001
 
     # ------------------------------------------------------------------------------------------------ asked by anybody
 
@@ -294,7 +155,7 @@ class RunEntity(
         state = self.state
         if not state.phase:
             self._begin(beginning)
-        elif not _has_digest(self.workflow, beginning, (state.next or state).digest):
+        elif not has_digest(self.workflow.signature, beginning, (state.next or state).digest):
             raise Rejected(
                 f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
             )
@@ -307,7 +168,7 @@ class RunEntity(
         if not state.phase or state.is_over:
             self._begin(beginning)
             return
-        repeated, cause = state.next is not None, encode_cause(self.context.caused())
+        repeated, cause = state.next is not None, encode_cause(current_decision().caused())
         self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
         if not state.committed and not _has_cancel(state.signals):
             self._add_signal()
@@ -360,12 +221,12 @@ class RunEntity(
         live = self._live()
         pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
         for step, compensation in pending[:_LISTED_MAX]:
-            self.emit(NotUndone(step, f"{compensation} did not run"))
+            self.emit(NotCompensated(step, f"{compensation} did not run"))
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
         self._wake_watchers()
         self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
         step = "" if live is None else live.activity().step[:_STEP_MAX_CHARS]
-        self.context.note = RunNote(self.state.phase, False, step, 0, storable(self.state.why))
+        current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
         listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
         return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
 
@@ -396,16 +257,16 @@ class RunEntity(
             seed = self._random_seed()
         self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
         if returns_permits:
-            outcome = StepOutcome(REWOUND, 0, b"", self.context.now_us, msgspec.msgpack.encode(seed))
-            self.emit(Told(1, encode_outcomes([outcome]), RULES))
+            outcome = StepOutcome(REWOUND, 0, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
+            self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
         self._wake()
 
-    @command
-    def go_on(self) -> None:
+    @command(name="go_on")
+    def resume(self) -> None:
         """Wakes the run: a timer is due, a child has ended, or an operator retries a held run."""
         state = self.state
         if state.phase == Phase.HELD and state.why.startswith(TOO_LONG):
-            self.emit(Told(0, b"", RULES, extends=True))
+            self.emit(Progressed(0, b"", RULES, extends=True))
         if state.phase and not state.is_over:
             self._wake()
 
@@ -414,10 +275,10 @@ class RunEntity(
         """Wakes the run ``parent`` when this one has ended."""
         state = self.state
         if not state.phase or state.is_over:
-            self._send(parent, "go_on")
-            self._stay_removed()
+            self._send(parent, RunEntity.resume)
+            self._delete_if_removed()
         elif parent not in state.watchers and len(state.watchers) < _WATCHERS_MAX:
-            self.emit(Heard(0, parent))
+            self.emit(SignalConsumed(0, parent))
 
     @command
     def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
@@ -445,7 +306,7 @@ class RunEntity(
         """Drops a grant that arrived after the function had stopped waiting for it."""
         for signal in self.state.signals:
             if (signal.name, signal.value) == (name, value):
-                self.emit(Heard(signal.number))
+                self.emit(SignalConsumed(signal.number))
 
     @query
     def expirable(self, ended_us: int) -> Expiry | None:
@@ -462,7 +323,7 @@ class RunEntity(
         if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
         self.delete()
-        cast("Entity", self._entity).removals = removals
+        self._removals = removals
         return Expiry(deleted_at=self.version)
 
     @query
@@ -484,102 +345,107 @@ class RunEntity(
         """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
         state = self.state
         self._check_exists()
-        return (state.result, state.refusal) if state.is_over else None
+        return (state.result, state.rejection) if state.is_over else None
 
     # ----------------------------------------------------------------------------------------- asked by whoever runs it
 
-    @query
-    def situation(self) -> HistorySummary:
+    @query(name="situation")
+    def summary(self) -> HistorySummary:
         return summary_of(self.state, self.version)
 
     @command
-    def advance(self, to: Advance) -> bool:
+    def advance(self, to: RunProgress) -> bool:
         """Stores the progress of the run. Returns True if the run has more to do, although it is being passivated.
 
-        Raises ``Late`` if another node was first.
+        Raises ``StaleExecution`` if another node was first.
         """
-        state, now = self.state, to.activity
-        if (to.began_at, to.after) != (state.began_at, state.chain) or state.is_over:
-            raise Late("Another node is executing this run.")
-        if to.heard or state.signals:
-            self._check_signals(to)
-        self._store_progress(to)
+        # The name of the parameter is part of the stored schema.
+        state, progress, now = self.state, to, to.activity
+        if (progress.began_at, progress.after) != (state.began_at, state.chain) or state.is_over:
+            raise StaleExecution("Another node is executing this run.")
+        if progress.consumed or state.signals:
+            self._check_signals(progress)
+        self._store_progress(progress)
         step = now.step[:_STEP_MAX_CHARS]
-        rests = to.phase == Phase.WAITING
-        if to.waits != state.waits or rests or (state.phase, to.phase) == (Phase.HELD, Phase.RUNNING):
-            self.emit(Waits(to.waits, rests, now.waiting_for, step, to.wake_us))
-        if to.again is not None and state.next is None:
+        is_waiting = progress.phase == Phase.WAITING
+        if progress.waits != state.waits or is_waiting or (state.phase, progress.phase) == (Phase.HELD, Phase.RUNNING):
+            self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us))
+        if progress.again is not None and state.next is None:
             # Whoever starts it again gives the arguments that it was started with.
-            self._begin(to.again, first_digest=state.digest)
+            self._begin(progress.again, first_digest=state.digest)
             return True
-        if to.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
+        if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error))
-        phase = to.phase
-        if to.result or to.refusal or to.again is not None:
-            if self._end(to):
+        phase = progress.phase
+        if progress.result or progress.rejection or progress.again is not None:
+            if self._end(progress):
                 return True
             phase = state.phase
-        elif rests and any(map(self._is_awaited, state.signals)):
+        elif is_waiting and any(map(self._is_awaited, state.signals)):
             phase = Phase.RUNNING
-        if to.wake_us:
-            self.remind("go on", self.go_on(), at=_EPOCH_UTC + timedelta(microseconds=to.wake_us))
-        for child in to.children:
+        if progress.wake_us:
+            self.remind("go on", self.resume(), at=_EPOCH_UTC + timedelta(microseconds=to.wake_us))
+        for child in progress.children:
             # Sent with this decision, so the wake-up cannot arrive before the run rests.
-            self._send(child, "watch", self._entity.stream)
-        why = f"waits for {', '.join(now.waiting_for)}" if rests else state.why or now.why or now.error
+            self._send(child, RunEntity.watch, self._entity.stream)
+        why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
         is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(KEEPS_INTERRUPTING))
-        self.context.note = RunNote(phase, is_active, step, now.failures, storable(why))
-        return phase != to.phase and phase == Phase.RUNNING
+        current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
+        return phase != progress.phase and phase == Phase.RUNNING
 
     def _has_ended_by(self, ended_us: int) -> bool:
         return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
 
-    def _check_signals(self, to: Advance) -> None:
-        """Raises ``Late`` if the function has heard a signal that was lost, and ``CancelledBefore``."""
+    def _check_signals(self, progress: RunProgress) -> None:
+        """Raises ``StaleExecution`` if the function has heard a signal that was lost, and ``CancelledBefore``."""
         state = self.state
         pending = {signal.number: signal for signal in state.signals}
-        for number, checksum in zip(to.heard, to.checksums, strict=False):
+        for number, checksum in zip(progress.consumed, progress.checksums, strict=False):
             # A grant that is not pending may have been revoked.
             signal = pending.pop(number, None)
             if number > state.signalled or (signal is not None and signal.checksum != checksum):
-                raise Late("The run has received a signal that was not stored.")
-        keeps_steps = to.committed_after is not None or to.result or to.again is not None
+                raise StaleExecution("The run has received a signal that was not stored.")
+        keeps_steps = progress.committed_after is not None or progress.result or progress.again is not None
         if keeps_steps and not state.committed and _has_cancel(pending.values()):
             raise CancelledBefore
 
-    def _store_progress(self, to: Advance) -> None:
+    def _store_progress(self, progress: RunProgress) -> None:
         state = self.state
-        if to.committed_after is not None and not state.committed:
-            self.emit(Committed(to.committed_after))
+        if progress.committed_after is not None and not state.committed:
+            self.emit(Committed(progress.committed_after))
         # An outcome may be as large as an event, and has a name beside it.
-        for start in range(0, len(to.outcomes), PIECE_BYTES):
+        for start in range(0, len(progress.outcomes), PIECE_BYTES):
             end = start + PIECE_BYTES
-            self.emit(Told(to.count if end >= len(to.outcomes) else 0, to.outcomes[start:end], RULES))
-        for start in range(0, max(len(to.attempts), len(to.compensations)), _RECORDS_PER_EVENT):
+            self.emit(
+                Progressed(progress.count if end >= len(progress.outcomes) else 0, progress.outcomes[start:end], RULES)
+            )
+        for start in range(0, max(len(progress.attempts), len(progress.compensations)), _RECORDS_PER_EVENT):
             piece = slice(start, start + _RECORDS_PER_EVENT)
-            self.emit(Told(0, b"", RULES, to.attempts[piece], to.compensations[piece]))
-        for number in to.heard:
-            self.emit(Heard(number))
-        for each in to.channels:
+            self.emit(Progressed(0, b"", RULES, progress.attempts[piece], progress.compensations[piece]))
+        for number in progress.consumed:
+            self.emit(SignalConsumed(number))
+        for each in progress.channels:
             for n, parts in enumerate(_in_pieces(each.parts)):
-                said, marks = (0, ()) if n else (each.said, each.marks)
+                from_function, marks = (0, ()) if n else (each.from_function, each.marks)
                 if each.channel:
                     first, _ = state.channels.get(each.channel, (0, 0))
-                    self.emit(PartsPublished(first, (), 0, each.channel, parts, said, marks))
+                    self.emit(PartsPublished(first, (), 0, each.channel, parts, from_function, marks))
                 else:
-                    self.emit(PartsPublished(state.published, parts, said, marks=marks))
+                    self.emit(PartsPublished(state.published, parts, from_function, marks=marks))
 
-    def _end(self, to: Advance) -> bool:
+    def _end(self, progress: RunProgress) -> bool:
         """Ends the run. True: its replacement has begun."""
-        for step, why in to.not_undone:
-            self.emit(NotUndone(step, why))
+        for step, why in progress.not_compensated:
+            self.emit(NotCompensated(step, why))
         replacement = self.state.next
         if replacement is None:
             self._wake_watchers()
-            self.emit(Ended(to.result, to.refusal))
+            self.emit(Ended(progress.result, progress.rejection))
             return False
-        refusal = to.refusal if to.again is None else rejection_as_stored(RunCancelled("the run was replaced"))
-        self.emit(Ended(to.result, refusal))
+        rejection = (
+            progress.rejection if progress.again is None else rejection_as_stored(RunCancelled("the run was replaced"))
+        )
+        self.emit(Ended(progress.result, rejection))
         self._begin(replacement, self.state.next_cause)
         return True
 
@@ -590,7 +456,7 @@ class RunEntity(
         if not expected or not expected.isdisjoint((b"", about)):
             return False
         # The stored waits are out of date if a timer or an earlier signal is about to end one of them.
-        is_due = 0 < state.wake_us <= self.context.now_us
+        is_due = 0 < state.wake_us <= current_decision().time_us
         return not is_due and not any(signal.name == name and signal.about in expected for signal in state.signals)
 
     def _is_awaited(self, signal: PendingSignal) -> bool:
@@ -599,14 +465,14 @@ class RunEntity(
         )
 
     def _begin(self, beginning: Beginning, cause: bytes | None = None, *, first_digest: bytes = b"") -> None:
-        cause = encode_cause(self.context.caused()) if cause is None else cause
-        entity, state = cast("Entity", self._entity), self.state
+        cause = encode_cause(current_decision().caused()) if cause is None else cause
+        entity, state = entity_of(self), self.state
         services, is_first = entity.services, not state.phase
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
         if version > 1:
-            version = services.run_version(self.workflow.name, self.workflow.version, version)
+            version = services.provided(RunEnvironment).run_version(self.workflow.name, self.workflow.version, version)
         sent_digest = digest if version < beginning.version else b""
-        removals = entity.removals if is_first else state.removals
+        removals = self._removals if is_first else state.removals
         if not is_first:
             self._void_tickets()
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
@@ -615,11 +481,13 @@ class RunEntity(
         else:
             seed = first_seed(journal_id(services.store), entity.stream, removals)
         parent = self._prepare_retention()
-        uses_retention = self.context.feature is not None or services.features.was_used("retention")
+        uses_retention = any(each.feature for each in current_decision().attachments) or services.features.was_used(
+            "retention"
+        )
         salted = uses_retention if removals is None else removals > 0
-        at, now_us = self.version + 1, self.context.now_us
+        at, now_us = self.version + 1, current_decision().time_us
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
-        if scope and services.has_old_owners():
+        if scope and services.provided(RunEnvironment).has_old_owners():
             scope = ""
         start = version, arguments, first_digest or digest, seed, at, now_us
         self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope))
@@ -636,38 +504,38 @@ class RunEntity(
 
     def _add_signal(self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False) -> None:
         """Stores a signal, or by default a cancellation."""
-        self.emit(Signalled(name, value, about, self.context.now_us, for_next))
-        if not for_next and (drive := self._drive()) is not None:
-            drive.hear(self.state.signals[-1])
+        self.emit(Signalled(name, value, about, current_decision().time_us, for_next))
+        if not for_next and (coordinator := self._coordinator()) is not None:
+            coordinator.receive_signal(self.state.signals[-1])
 
     def _prepare_retention(self) -> str:
         """Writes the checkpoint behind which earlier histories are removed. Returns the new history's ``parent``."""
-        decision, keep, features = self.context, self.__keep__, self._features
+        decision, keep, features = current_decision(), self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
             return ""
         # Release 0.1.1 cannot read a checkpoint and ignores a salt, so it must be locked out first.
-        decision.feature = "retention"
+        decision.attach(UsesFeature("retention"))
         period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
-        if self.state.phase and self.state.began_us // period_us != decision.now_us // period_us:
+        if self.state.phase and self.state.began_us // period_us != decision.time_us // period_us:
             self.__checkpoint__()
         trace = decision.call.trace
         return trace.causation if decision.call.key is not None and decision.call.fence is not None else ""
 
-    def _stay_removed(self) -> None:
+    def _delete_if_removed(self) -> None:
         """Has retention remove the record that answering a message leaves, if the run is not there."""
         if not self.state.phase and self.__keep__ is not None:
             delete_if_possible(self)
 
     @property
     def _features(self) -> JournalFeatures:
-        return cast("Entity", self._entity).services.features
+        return entity_of(self).services.features
 
     def _wake(self) -> None:
-        self.context.note = RunNote(Phase.RUNNING, active=True)
+        current_decision().attach(RunRow(RunNote(Phase.RUNNING, active=True)))
 
     def _wake_watchers(self) -> None:
         for parent in self.state.watchers:
-            self._send(parent, "go_on")
+            self._send(parent, RunEntity.resume)
         for observer, seed in self.state.observers.items():
             self.send(run_ended(observer, self._entity.stream, seed))
 
@@ -676,22 +544,23 @@ class RunEntity(
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
             self.send(run_ended(observer, self._entity.stream, seed))
-            self._stay_removed()
+            self._delete_if_removed()
             return False
         if observer not in state.observers and len(state.observers) < _WATCHERS_MAX:
-            self.emit(Heard(0, observer=observer, seed=seed))
+            self.emit(SignalConsumed(0, observer=observer, seed=seed))
         return True
 
-    def _send(self, run: str, handler: str, *args: object) -> None:
-        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[handler], args))
+    def _send(self, run: str, method: HandlerDeclaration[RunEntity, P, None], *args: P.args, **_: P.kwargs) -> None:
+        """Send a message to another run. All arguments must be given by position."""
+        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[method.stored_name], args))
 
     def _live(self) -> LiveRun | None:
-        drive = self._drive()
-        return drive if drive is not None and drive.is_live else None
+        coordinator = self._coordinator()
+        return coordinator if coordinator is not None and coordinator.is_live else None
 
-    def _drive(self) -> LiveRun | None:
-        entity = cast("Entity", self._entity)
-        return cast("LiveRun | None", entity.services.live_run(entity.stream))
+    def _coordinator(self) -> LiveRun | None:
+        entity = entity_of(self)
+        return cast("LiveRun | None", entity.services.provided(RunEnvironment).live_run(entity.stream))
 
     def _check_exists(self) -> None:
         if not self.state.phase:
@@ -706,55 +575,24 @@ class RunEntity(
 
     def _check_not_ending(self, *phases: str) -> None:
         """Raises ``Rejected`` if the function has ended in one of these phases, although that is not stored yet."""
-        drive = self._drive()
-        if drive is not None and drive.last_phase in phases and self.state.next is None:
-            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {drive.last_phase}).")
+        coordinator = self._coordinator()
+        if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
+            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")
 
 
-def _has_digest(workflow: Any, beginning: Beginning, stored: bytes) -> bool:
-    return stored == beginning.digest or stored in _earlier_digests(workflow.signature, beginning)
+HANDLERS: Final = entity_type_of(RunEntity).by_stored_name
+"""The commands and queries of every run, by the names under which their calls are stored and sent."""
 
 
-def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[bytes]:
-    try:
-        return signature.earlier_digests(signature.decode(beginning.arguments))
-    except TypeError:  # the arguments are those of another version of the workflow
-        return ()
-
-
-def _earlier_beginnings(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
-    """The arguments that the same ``start`` or ``replace`` of the workflow with this name had in other releases.
-
-    Those may have had another version, other defaults, or fewer parameters.
-    """
-    (beginning,) = bound
-    own = beginning.version
-    versions = dict.fromkeys([*range(own, max(own - _VERSIONS_BELOW, 0), -1), 1, *range(own, own + _VERSIONS_ABOVE)])
+def _earlier_arguments(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
+    """Yield the arguments that this ``start`` or ``replace`` may have had in other releases of the workflow."""
     for runs in RunEntity.__subclasses__():
         if getattr(runs.workflow, "name", None) == name:
-            signature = runs.workflow.signature
-            digests = [beginning.digest, *_earlier_digests(signature, beginning)]
-            for each in product(versions, _shorter_arguments(signature, beginning), digests):
-                yield (Beginning(*each),)
+            yield from ((each,) for each in earlier_beginnings(runs.workflow.signature, bound[0]))
 
 
-def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[bytes]:
-    """The arguments, and then the same without more and more of the last ones, while those have their defaults."""
-    yield beginning.arguments
-    with suppress(TypeError, msgspec.MsgspecError):
-        members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])
-        while members:
-            members.popitem()
-            arguments = msgspec.msgpack.encode(members)
-            if signature.digest(signature.decode(arguments)) != beginning.digest:
-                return
-            yield arguments
-
-
-HANDLERS: Final = entity_type_of(RunEntity).handlers
-"""The commands and queries of every run, by name."""
-HANDLERS["start"].signature.earlier_arguments = _earlier_beginnings
-HANDLERS["replace"].signature.earlier_arguments = _earlier_beginnings
+HANDLERS[RunEntity.start.stored_name].signature.earlier_arguments = _earlier_arguments
+HANDLERS[RunEntity.replace.stored_name].signature.earlier_arguments = _earlier_arguments
 
 
 def _has_cancel(signals: Iterable[PendingSignal]) -> bool:

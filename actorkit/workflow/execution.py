@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
@@ -29,20 +29,20 @@ from actorkit._util.spans import tracing
 from actorkit.call_context import ambient, capture
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
-from actorkit.persistence.calls import Call
+from actorkit.persistence.calls import Call, Handler
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.workflow.calls import run_entity, run_handler
 from actorkit.workflow.children import Child
 from actorkit.workflow.compensations import Compensation, Compensations
-from actorkit.workflow.deterministic_loop import DeterministicLoop, body_loop
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.deterministic_loop import DeterministicLoop, function_loop
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import StepOutcome, decode_rejection
 from actorkit.workflow.rejections import as_rejection
+from actorkit.workflow.replay_rules import RULES
 from actorkit.workflow.requests import Matcher
-from actorkit.workflow.state import RULES
 from actorkit.workflow.texts import located_error_text
-from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait, Work
+from actorkit.workflow.work import ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
 
 __all__ = [
     "Ending",
@@ -61,7 +61,6 @@ T = TypeVar("T")
 
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
 _NONE: Final = Encoding(None, "the end of a relay")
-_STARTS: Final = (HANDLERS["start"], HANDLERS["replace"])
 
 
 class Follower(ABC):
@@ -75,9 +74,9 @@ class Follower(ABC):
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
         """Starts the run if ``start`` is given, and waits for its result. Raises its rejection."""
         has_ended = start is None or await start
-        result, refusal = await self.follow(pid, has_ended=has_ended)
-        if refusal:
-            raise decode_rejection(refusal)
+        result, rejection = await self.follow(pid, has_ended=has_ended)
+        if rejection:
+            raise decode_rejection(rejection)
         return reply.decode(result)
 
 
@@ -98,7 +97,7 @@ class Returned(msgspec.Struct, frozen=True):
 class FunctionRejected(msgspec.Struct, frozen=True):
     """The workflow function was rejected, was cancelled or timed out, and its steps are compensated."""
 
-    refusal: Rejected
+    rejection: Rejected
 
 
 class Failed(msgspec.Struct, frozen=True):
@@ -143,9 +142,9 @@ class FunctionExecution(Follower):
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
-        self.told = 0
+        self.outcome_count = 0
         """The number of outcomes that it was told."""
-        self.rests_on = 0
+        self.depends_on = 0
         """The number of outcomes that have to be stored before anything new begins."""
         self.committed = False
         """True once there is no way back. Steps that begin from then on need that to be stored."""
@@ -167,7 +166,7 @@ class FunctionExecution(Follower):
         self.compensations = Compensations()
         self.defect: BaseException | None = None
         """The newest error that would hold the run if nothing caught it."""
-        self.on_said: Callable[[bytes, str], None] = _nothing
+        self.on_publish: Callable[[bytes, str], None] = _nothing
         """Called with each part that the function publishes, and its channel."""
         self.is_closed = False
         self.function: Callable[..., Any] | None = None
@@ -210,20 +209,20 @@ class FunctionExecution(Follower):
 
     # ------------------------------------------------------------------------------------------------- what it is told
 
-    def run(self, body: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
+    def run(self, coroutine: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
         """Runs the function until it waits. ``cancelled``: the run is cancelled already, so nothing starts."""
-        self._main = self.loop.create_task(body, context=self._context.copy())
+        self._main = self.loop.create_task(coroutine, context=self._context.copy())
         self._main.add_done_callback(self._returned, context=self._context.copy())
         if cancelled:
-            self.told = self.rests_on = 1
+            self.outcome_count = self.depends_on = 1
             self._main.cancel()
-        self._run_body()
+        self._run_until_waiting()
 
-    def tell(self, outcome: StepOutcome, *, runs: bool = True) -> None:
+    def deliver(self, outcome: StepOutcome, *, runs: bool = True) -> None:
         """Delivers one outcome, and runs the function until it waits. Raises ``NonDeterminismError`` for an unexpected outcome."""
         loop, main = self.loop, self._main
         assert main is not None
-        self.told += 1
+        self.outcome_count += 1
         loop.now_us = max(loop.now_us, outcome.at_us)
         repeatable = False
         step: Step[Any] | None = None
@@ -244,19 +243,19 @@ class FunctionExecution(Follower):
             if step.request is not None and (difference := self._matcher.difference(outcome, step.request)):
                 raise self.mismatch(difference)
             repeatable = step.is_repeatable(outcome)
-            self._settle(step, outcome)
+            self._complete(step, outcome)
         if not main.done():
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
-            self.rests_on = self.told
+            self.depends_on = self.outcome_count
         if runs:
-            self._run_body()
+            self._run_until_waiting()
 
     def suppose(self, step: Step[Any], value: object) -> None:
         """Gives a step a result that it never had. Only for an execution that is thrown away afterwards."""
         del self.open[step.name, step.number]
         step.future.set_result(value)
-        self._run_body()
+        self._run_until_waiting()
 
     def asked(self) -> list[Step[Any]]:
         """The steps that it has asked for since the last time, and that have no outcome."""
@@ -271,11 +270,11 @@ class FunctionExecution(Follower):
     def close(self) -> None:
         """Drops the execution from memory."""
         self.is_closed = True
-        self.on_said = _nothing
+        self.on_publish = _nothing
         self.loop.drop()
         self.compensations.drop()
-        for held in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
-            held.clear()
+        for collection in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
+            collection.clear()
         self.on_rewind, self.suspended = [], set()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
@@ -283,16 +282,16 @@ class FunctionExecution(Follower):
         """True if something else could have been told in place of the newest outcome."""
         return bool(self.open) or self.loop.next_timer_us is not None
 
-    def _settle(self, step: Step[Any], outcome: StepOutcome) -> None:
+    def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
         step.outcome = outcome
         future = step.future
         if isinstance(step.work, Wait):
             self._end_wait(step, step.work)
-        if outcome.refusal:
-            if step.surely_refused:
+        if outcome.rejection:
+            if step.surely_rejected:
                 self.compensations.needless(step)
             if not future.done():
-                future.set_exception(decode_rejection(outcome.refusal))
+                future.set_exception(decode_rejection(outcome.rejection))
         else:
             try:
                 step.value = step.reply.decode(outcome.reply)
@@ -302,8 +301,8 @@ class FunctionExecution(Follower):
                 ) from error
             if not future.done():
                 future.set_result(step.value)
-        if step.settled is not None:
-            step.settled.set_result(None)
+        if step.outcome_future is not None:
+            step.outcome_future.set_result(None)
 
     def _awaited(self, step: Step[Any], future: asyncio.Future[Any]) -> None:
         if not future.cancelled() or step.outcome is not None or self.is_closed:
@@ -342,7 +341,7 @@ class FunctionExecution(Follower):
         waits = ", ".join(step.key for step in self.open.values()) or "nothing"
         return f"the history has an outcome of {outcome.key}, but the code waits for {waits}"
 
-    def _run_body(self) -> None:
+    def _run_until_waiting(self) -> None:
         try:
             self.loop.run_until_waiting()
         except Exception as error:  # noqa: BLE001 - a callback that the body has added to a future, say
@@ -352,18 +351,18 @@ class FunctionExecution(Follower):
 
     def look_at_clock(self) -> None:
         """Notes that the function has read the time, so its next steps may depend on it."""
-        self.rests_on = self.told
+        self.depends_on = self.outcome_count
 
     def check_place(self, call: str) -> None:
         """Raises ``RuntimeError`` unless the workflow function is the caller."""
-        if body_loop() is not self.loop:
+        if function_loop() is not self.loop:
             raise _misplaced(call)
 
     def publish(self, part: bytes, channel: str) -> None:
         """Takes a part that the function has given to ``actorkit.publish``."""
         # Earlier rules dropped such parts. A replay counts the stored parts, so it would take others for these.
         if self.rules > 2:
-            self.on_said(part, channel)
+            self.on_publish(part, channel)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Registers an entity call as a step. The future gets its reply or its rejection."""
@@ -380,7 +379,7 @@ class FunctionExecution(Follower):
         step = self.begin_step(f"{call.pid}.{call.handler.name}", signature.digest(call.args), call, signature.reply)
         call.progress = "queued"
         call.future = step.future
-        if call.handler in _STARTS:
+        if call.handler in _start_handlers():
             self.started[call.pid] = step
         return step.future
 
@@ -389,14 +388,14 @@ class FunctionExecution(Follower):
         if self.is_closed:
             raise Closed
         loop = self.loop
-        if body_loop() is not loop:
+        if function_loop() is not loop:
             raise _misplaced(name)
         if isinstance(work, FunctionCall) and work.attempts is not None:
             # An interrupted attempt can only be counted if the stored history leads to this step.
-            self.rests_on = self.told
+            self.depends_on = self.outcome_count
         number = self._counts[name] = self._counts.get(name, 0) + 1
-        step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.rests_on)
-        step.asked_at, step.committed = self.told, self.committed
+        step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.depends_on)
+        step.asked_at, step.committed = self.outcome_count, self.committed
         trace = work.trace if isinstance(work, Call) else capture.trace()
         # A call may have been made outside of the function, where the context is that of another caller.
         step.trace = trace if trace.correlation == self._trace.correlation else self._trace
@@ -419,18 +418,20 @@ class FunctionExecution(Follower):
     def _asked_in_handler(self, step: Step[Any], error: BaseException) -> None:
         step.in_handler = True
         self._note_error(error)
-        if self.defect is not None and self._defect_at == self.told:
+        if self.defect is not None and self._defect_at == self.outcome_count:
             trace = self.defect.__traceback__
             step.suspect = step.label, type(self.defect), trace and (trace.tb_frame.f_code, trace.tb_lineno)
 
     def _note_error(self, error: BaseException) -> None:
         defect = next((each for each in leaves(error) if _is_defect(each)), None)
         if defect is not None:
-            self.defect, self._defect_at = defect, self.told
+            self.defect, self._defect_at = defect, self.outcome_count
 
-    async def relay(self, pid: PersistenceId, channel: str, into: str) -> None:
+    async def forward_parts(self, pid: PersistenceId, channel: str, into: str) -> None:
         """Publishes the parts of another run until that run has ended."""
-        await self.begin_step(f"{pid} relayed", f"{channel}\n{into}".encode(), Relay(pid, channel, into), _NONE).future
+        await self.begin_step(
+            f"{pid} relayed", f"{channel}\n{into}".encode(), PartForwarding(pid, channel, into), _NONE
+        ).future
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
         """Waits for the end of another run."""
@@ -470,7 +471,7 @@ class FunctionExecution(Follower):
     def commit(self) -> None:
         """Drops the compensations so far, and prevents cancellation."""
         if not self.committed:
-            self.committed, self.committed_after = True, self.told
+            self.committed, self.committed_after = True, self.outcome_count
         self.compensations.keep_taken()
 
     # ------------------------------------------------------------------------------------------------------ how it ends
@@ -485,34 +486,34 @@ class FunctionExecution(Follower):
             ending = Returned(main.result())
         elif isinstance(error, Again):
             ending = Replaced(error.again)
-        elif (refusal := _refusal_of(error)) is None:
+        elif (rejection := _rejection_of(error)) is None:
             self.ending = Failed(error)
             return
         elif self.committed:
             self.ending = Failed(
-                RuntimeError(f"The run was rejected after commit(), so it cannot be compensated: {refusal}")
+                RuntimeError(f"The run was rejected after commit(), so it cannot be compensated: {rejection}")
             )
             return
         else:
-            ending = FunctionRejected(refusal)
+            ending = FunctionRejected(rejection)
         self._conclude(ending)
 
     def _conclude(self, ending: Ending) -> None:
-        undo_all = isinstance(ending, FunctionRejected)
+        compensate_all = isinstance(ending, FunctionRejected)
         self._wind_up()
         if (
             self.loop.tasks
             or self.loop.generators
-            or any(undo_all or not each.taken for each in self.compensations.stack)
+            or any(compensate_all or not each.taken for each in self.compensations.stack)
         ):
-            unwinding = self.loop.create_task(self._unwind(undo_all=undo_all))
+            unwinding = self.loop.create_task(self._unwind(compensate_all=compensate_all))
             unwinding.add_done_callback(lambda task: self._unwound(task, ending))
         else:
             self.ending = ending
 
     def _wind_up(self) -> None:
         if self.winds_up_since is None:
-            self.winds_up_since = self.told
+            self.winds_up_since = self.outcome_count
 
     def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
         if not self.is_closed:
@@ -523,7 +524,7 @@ class FunctionExecution(Follower):
             else:
                 self.ending = ending if error is None else Failed(error)
 
-    async def _unwind(self, *, undo_all: bool) -> None:
+    async def _unwind(self, *, compensate_all: bool) -> None:
         """Cancels what still runs, and undoes what has come to nothing, the newest first."""
         loop = self.loop
         left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
@@ -532,8 +533,14 @@ class FunctionExecution(Follower):
         if left:
             await asyncio.wait(left)
         await loop.finish_cleanups()
-        await self.compensations.run(of_taken=undo_all)
+        await self.compensations.run(of_taken=compensate_all)
         await loop.finish_cleanups()
+
+
+@cache
+def _start_handlers() -> tuple[Handler, Handler]:
+    """Return the handlers of the commands that start another run."""
+    return run_handler(run_entity().start), run_handler(run_entity().replace)
 
 
 def _nothing(*_: object) -> None:
@@ -550,11 +557,11 @@ def _misplaced(call: str) -> RuntimeError:
 
 def current_execution() -> FunctionExecution | None:
     """The execution whose body runs here, if one does."""
-    loop = body_loop()
+    loop = function_loop()
     return None if loop is None else loop.owner  # type: ignore[return-value]
 
 
-def _refusal_of(error: BaseException) -> Rejected | None:
+def _rejection_of(error: BaseException) -> Rejected | None:
     """The refusal that an error of the body stands for; ``None``: it is no refusal."""
     errors = [as_rejection(each) for each in leaves(error)]
     for each in errors:

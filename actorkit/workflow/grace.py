@@ -38,7 +38,7 @@ class RunSteps(Protocol):
         """Cancels the running step functions, and returns their names."""
         ...
 
-    def unpark(self) -> None:
+    def start_deferred(self) -> None:
         """Starts the step functions that have waited because the shard was to leave."""
 
 
@@ -88,7 +88,7 @@ class Grace:
         """Ends the grace period of a shard that stays after all, or has left."""
         if self.leaving.pop(shard, None) is not None:
             for run in list(self.runs.get(shard, ())):
-                run.unpark()
+                run.start_deferred()
 
     async def finish(self) -> None:
         """Returns when all shards may leave."""

@@ -19,22 +19,21 @@ from actorkit._util.stalls import stall_watch
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, Store
-from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
 from actorkit.workflow.dependencies import Dependencies, Dependency
-from actorkit.workflow.ends import Ends
-from actorkit.workflow.entity import HANDLERS, RunEntity
+from actorkit.workflow.end_watcher import EndWatcher
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Began, Ended, Rewound, Superseded
 from actorkit.workflow.grace import Grace
-from actorkit.workflow.listening import Listening
+from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.parts import Channels, Tail
 from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.state import Began, Ended, Phase, Rewound, Superseded
-from actorkit.workflow.texts import storable
+from actorkit.workflow.state import Phase
 from actorkit.workflow.threads import StepThreads
 
 __all__ = ["RunHost"]
@@ -42,7 +41,7 @@ __all__ = ["RunHost"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _PAGE: Final = 1_000
-_LOOK_AROUND_S: Final = 1.0
+_POLL_S: Final = 1.0
 """Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
 _THREADS_END_S: Final = 2.0
 """How long the threads of cancelled steps get to end before their dependencies close."""
@@ -56,8 +55,8 @@ class RunHost:
         self,
         region: Region,
         store: Store,
-        ends: Ends,
-        listening: Listening,
+        ends: EndWatcher,
+        streamer: PartStreamer,
         *,
         clock: Clock,
         settings: WorkflowSettings,
@@ -66,8 +65,8 @@ class RunHost:
         self.region = region
         self.store = store
         self.ends = ends
-        self.listening = listening
-        listening.source = self
+        self.streamer = streamer
+        streamer.source = self
         self.begun = 0
         """The number of drives that there have been."""
         self.settings = settings
@@ -88,45 +87,45 @@ class RunHost:
             quarantine=Quarantine(self.loop),
             begin_function=lambda _, call: call.begin(),
             begin_task=self.begin_task,
-            take_up_again=self.take_up_again,
+            execute_later=self.execute_later,
             set_idle=self._set_idle,
             left=self.left,
         )
-        region.may_hand_off = self.services.grace.is_over
-        self._drives: dict[str, RunCoordinator] = {}
+        region.subscribe(may_hand_off=self.services.grace.is_over)
+        self._coordinators: dict[str, RunCoordinator] = {}
         self._idle: set[str] = set()
         """The runs in memory that only wait for other runs."""
-        self._resting: OrderedDict[str, None] = OrderedDict()
+        self._waiting: OrderedDict[str, None] = OrderedDict()
         """The waiting runs whose entity may still be in memory, oldest first."""
         self._unread: dict[int, None] = {}
         """Shards whose active runs have not been looked for."""
         self._has_unread = asyncio.Event()
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._looks_around = False
-        """True while ``_look_around`` is scheduled: as long as any run is under way here."""
+        self._is_polling = False
+        """True while ``_poll`` is scheduled: as long as any run is under way here."""
         self._closed = False
 
     def start(self) -> None:
         """Starts activating the runs of this node's shards."""
-        self.begin_task(self._take_up_active())
+        self.begin_task(self._execute_active_runs())
 
-    def _look_around(self) -> None:
+    def _poll(self) -> None:
         grace = self.services.grace
         for number in list(grace.leaving):
             if not self._closed and not self.region.shards[number].belongs_to:
                 grace.call_off(number)
-        for drive in list(self._drives.values()):
-            drive.look_around()
-        self._looks_around = bool(self._drives)
-        if self._looks_around:
-            self.loop.call_later(_LOOK_AROUND_S, self._look_around)
+        for coordinator in list(self._coordinators.values()):
+            coordinator.poll()
+        self._is_polling = bool(self._coordinators)
+        if self._is_polling:
+            self.loop.call_later(_POLL_S, self._poll)
 
     def drop(self) -> None:
         """Leaves all runs as they are. The next owners of their shards continue them."""
         self._closed = True
-        for drive in list(self._drives.values()):
-            drive.close(cancel=False)
+        for coordinator in list(self._coordinators.values()):
+            coordinator.close(cancel=False)
         self.services.parking.close()
 
     async def close(self) -> None:
@@ -160,33 +159,20 @@ class RunHost:
     @property
     def under_way(self) -> int:
         """The number of runs in memory, for metrics."""
-        return len(self._drives)
-
-    def tell(self, pid: PersistenceId, command: str, *args: object) -> asyncio.Future[Any]:
-        """Calls a command or query of a run. This program need not know its workflow."""
-        return self.region.begin(Call(self.region, pid, HANDLERS[command], args))
-
-    async def terminate(self, pid: PersistenceId, reason: str = "") -> list[str]:
-        """The same as ``RunReference.terminate``, for a program that need not know the workflow."""
-        undone: list[str] = await self.tell(pid, "terminate", storable(reason))
-        return undone
-
-    async def rewind(self, pid: PersistenceId, step: str, *, force: bool = False) -> list[str]:
-        """The same as ``RunReference.rewind``, for a program that need not know the workflow."""
-        return await self.ends.rewind(pid, step, force=force)
+        return len(self._coordinators)
 
     def live_run(self, stream: str) -> RunCoordinator | None:
         """The run, if it is being executed or replayed here."""
-        return self._drives.get(stream)
+        return self._coordinators.get(stream)
 
     # ------------------------------------------------------------------------------------------------ what is to go on
 
     def served(self, shard: Shard) -> None:
         """Looks for unfinished runs in a shard that this node has acquired."""
-        for drive in list(self._drives.values()):
-            if drive.shard is shard:
+        for coordinator in list(self._coordinators.values()):
+            if coordinator.shard is shard:
                 # The epoch was raised: of what was stored in doubt, ``decided`` is never told.
-                drive.signalled()
+                coordinator.verify_history()
         self._look_for_runs(shard)
 
     def _look_for_runs(self, shard: Shard) -> None:
@@ -195,9 +181,9 @@ class RunHost:
 
     def evicted(self, shard: Shard) -> None:
         """Drops the shard's runs. Its next owner continues them."""
-        for drive in list(self._drives.values()):
-            if drive.shard is shard:
-                drive.start_over()
+        for coordinator in list(self._coordinators.values()):
+            if coordinator.shard is shard:
+                coordinator.start_over()
         self.services.grace.call_off(shard.number)
 
     def decided(self, append: Append) -> None:
@@ -206,11 +192,11 @@ class RunHost:
         assert note is not None
         if self._stalls is not None:
             self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
-        self._resting.pop(stream, None)
+        self._waiting.pop(stream, None)
         if note.phase == Phase.WAITING:
-            self._rests(stream)
+            self._note_waiting(stream)
         events = {event.type: event for event in append.events}
-        drive = self._drives.get(stream)
+        coordinator = self._coordinators.get(stream)
         if Began.event_name in events and (append.expected or self._is_full):
             # It will be read from the journal, although none of its steps can have begun.
             self.services.note_alive(stream, self.region.shards[append.shard].tenure)
@@ -218,38 +204,38 @@ class RunHost:
             self.ends.superseded(stream)
         if (event := events.get(Ended.event_name)) is not None:
             ending: Ended = _decoded(event)
-            self.ends.ended(stream, ending.result, ending.refusal, is_replaced=Began.event_name in events)
-            self.listening.changed(stream)
-            if ending.terminated and drive is not None:
-                drive.close()
+            self.ends.ended(stream, ending.result, ending.rejection, is_replaced=Began.event_name in events)
+            self.streamer.changed(stream)
+            if ending.terminated and coordinator is not None:
+                coordinator.close()
                 return
-        if drive is None:
+        if coordinator is None:
             if note.phase == Phase.RUNNING:
                 event = events.get(Began.event_name)
-                self.take_up(stream, _decoded(event) if event is not None and append.expected == 0 else None)
+                self.execute(stream, _decoded(event) if event is not None and append.expected == 0 else None)
         elif Rewound.event_name in events:
-            drive.start_over()
+            coordinator.start_over()
         else:
-            drive.is_wanted = note.phase == Phase.RUNNING
+            coordinator.is_wanted = note.phase == Phase.RUNNING
 
-    def _rests(self, stream: str) -> None:
+    def _note_waiting(self, stream: str) -> None:
         """Notes a run that has begun to wait, and passivates the longest waiting one if there are too many."""
-        if len(self._resting) >= max(self.settings.waiting_in_memory_max, 1):
-            oldest, _ = self._resting.popitem(last=False)
+        if len(self._waiting) >= max(self.settings.waiting_in_memory_max, 1):
+            oldest, _ = self._waiting.popitem(last=False)
             entity = self.region.memory.here.get(PersistenceId.parse(oldest))
-            if entity is not None and entity.idle and oldest not in self._drives:
+            if entity is not None and entity.idle and oldest not in self._coordinators:
                 self.region.memory.remove(entity)
-        self._resting[stream] = None
+        self._waiting[stream] = None
 
-    def take_up(self, stream: str, began: Began | None = None, hears_after: int = 1 << 62) -> None:
+    def execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
         """Continues a run unless it is active; from ``began`` if nothing else has happened yet."""
-        if self._closed or stream in self._drives:
+        if self._closed or stream in self._coordinators:
             return
         shard = self.region.shard_of(stream)
         if not shard.direct:
             if shard.epoch:
                 # It is being handed off, which may yet come to nothing, or its epoch is raised.
-                self.take_up_again(stream, AGAIN_S, hears_after)
+                self.execute_later(stream, AGAIN_S, signals_after)
             return
         if self._is_full:
             # It stands in the journal as active, where it is found when there is room.
@@ -262,25 +248,25 @@ class RunHost:
             _log.error("workflow.unknown", run=stream, why=str(error))
             return
         self.begun += 1
-        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self.listening.changed, stream))
-        drive = self._drives[stream] = RunCoordinator(self.services, pid, shard, workflow, channels)
-        if not self._looks_around:
-            self._looks_around = True
-            self.loop.call_later(_LOOK_AROUND_S, self._look_around)
-        drive.begin(began, hears_after)
+        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self.streamer.changed, stream))
+        coordinator = self._coordinators[stream] = RunCoordinator(self.services, pid, shard, workflow, channels)
+        if not self._is_polling:
+            self._is_polling = True
+            self.loop.call_later(_POLL_S, self._poll)
+        coordinator.begin(began, signals_after)
 
-    def take_up_again(self, stream: str, after_s: float, hears_after: int) -> None:
+    def execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
         """Replays a run from the journal, after a short delay."""
-        self.loop.call_later(after_s, self.take_up, stream, None, hears_after)
+        self.loop.call_later(after_s, self.execute, stream, None, signals_after)
 
     def tail(self, stream: str, channel: str) -> Tail | None:
         """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
-        drive = self._drives.get(stream)
-        return None if drive is None else drive.channels.tails.get(channel)
+        coordinator = self._coordinators.get(stream)
+        return None if coordinator is None else coordinator.channels.tails.get(channel)
 
     def left(self, stream: str) -> None:
         """Frees the slot of a run that is no longer active here."""
-        self._drives.pop(stream, None)
+        self._coordinators.pop(stream, None)
         self._idle.discard(stream)
         if not self._is_full:
             self._has_room.set()
@@ -295,9 +281,9 @@ class RunHost:
 
     @property
     def _is_full(self) -> bool:
-        return len(self._drives) - len(self._idle) >= self.settings.runs_max
+        return len(self._coordinators) - len(self._idle) >= self.settings.runs_max
 
-    async def _take_up_active(self) -> None:
+    async def _execute_active_runs(self) -> None:
         """Looks for runs in the shards that have come here, as far as there is room for them."""
         while True:
             await self._has_unread.wait()
@@ -314,7 +300,7 @@ class RunHost:
                     continue
                 for stream in streams:
                     await self._wait_for_room()
-                    self.take_up(stream)
+                    self.execute(stream)
                 if len(streams) < _PAGE:
                     break
                 after = streams[-1]

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
-from actorkit.workflow.state import Began
+from actorkit.workflow.events import Began
 
 __all__ = ["first_seed", "key_scope", "next_seed", "scopes_of"]
 

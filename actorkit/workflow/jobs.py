@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from actorkit.workflow.events import Attempts
 from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.scope import Attempt
 from actorkit.workflow.services import Slots
-from actorkit.workflow.state import Attempts
 from actorkit.workflow.work import FunctionCall, Step
 
 __all__ = ["Job"]

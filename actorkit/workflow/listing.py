@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from actorkit.journal.protocols import RunEntry, RunStore
-from actorkit.workflow.entity import Phase
+from actorkit.workflow.state import Phase
 
 __all__ = ["PHASES", "ListedRun", "RunListing", "RunPage"]
 

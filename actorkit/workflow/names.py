@@ -6,8 +6,8 @@ from collections.abc import Coroutine
 from typing import Any, cast
 
 from actorkit.persistence.calls import NOWHERE
+from actorkit.workflow.calls import run_entity
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import RunEntity
 
 __all__ = ["start_call", "workflow_named"]
 
@@ -24,7 +24,7 @@ def workflow_named(name: str) -> Workflow[..., Any]:
     Raises:
         LookupError: The program has no workflow of this name, or several.
     """
-    found = [runs.workflow for runs in RunEntity.__subclasses__() if getattr(runs.workflow, "name", None) == name]
+    found = [runs.workflow for runs in run_entity().__subclasses__() if getattr(runs.workflow, "name", None) == name]
     if not found:
         raise LookupError(f"This program has no workflow named {name!r}. Import the module that declares it.")
     if len(found) > 1:

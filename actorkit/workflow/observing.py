@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE, Call, Handler
+from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature
 
 __all__ = ["Observer", "run_continues", "run_ended"]
@@ -23,7 +24,7 @@ class Observer(Protocol):
 
 
 def _handler(method: Callable[..., None]) -> Handler:
-    return Handler("command", Signature(Observer.__name__, method, {}), method.__name__, method)
+    return Handler(COMMAND, Signature(Observer.__name__, method, {}), method.__name__, method)
 
 
 _ENDED: Final = _handler(Observer.run_ended)

@@ -15,6 +15,7 @@ from actorkit.serialization.encoding import CONTENT_MAX_BYTES, check_size
 
 __all__ = [
     "CANCELLED",
+    "GIVEN_MAX_BYTES",
     "OVERTAKING",
     "REWOUND",
     "TIME",
@@ -35,7 +36,8 @@ OVERTAKING: Final = 2
 """The number of a cancellation that the function receives together with the outcome before it."""
 REWOUND: Final = "rewound"
 """The name of the outcome that a rewind has returned the run's permits. Its reply is the seed for new ones."""
-_REFUSAL_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
+GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
+"""The size limit of a run's arguments, signals, result and rejection. It leaves room for the event's other fields."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -60,7 +62,7 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The time that the body sees from then on, in microseconds since 1970 UTC."""
     reply: bytes = b""
     """The step's reply, as MessagePack. For ``TIME``: the time of the last timer that fires; empty: ``at_us``."""
-    refusal: bytes = b""
+    rejection: bytes = b""
     """Set: the step was refused."""
     request: Request | None = None
     """It is apart from ``digest`` because release 0.2.0 neither writes nor reads it."""
@@ -94,24 +96,24 @@ encode_outcomes: Final = msgspec.msgpack.Encoder().encode
 decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 
 
-def rejection_as_stored(refusal: Rejected) -> bytes:
+def rejection_as_stored(rejection: Rejected) -> bytes:
     """Raises as ``encode_rejection``."""
-    return encode_rejection(b"", refusal)
+    return encode_rejection(b"", rejection)
 
 
-def encode_checked_rejection(refusal: Rejected) -> bytes:
+def encode_checked_rejection(rejection: Rejected) -> bytes:
     """Encodes a rejection that user code has raised. Raises ``TypeError`` if it cannot be stored and read again."""
     try:
-        stored = encode_rejection(b"", refusal)
-        check_size("the rejection", stored, _REFUSAL_MAX_BYTES)
+        stored = encode_rejection(b"", rejection)
+        check_size("the rejection", stored, GIVEN_MAX_BYTES)
         str(decode_rejection(stored)).encode()
     except Exception as error:
-        raise TypeError(f"The rejection {type(refusal).__name__} cannot be serialized: {error}") from error
+        raise TypeError(f"The rejection {type(rejection).__name__} cannot be serialized: {error}") from error
     return stored
 
 
 def decode_rejection(stored: bytes) -> Rejected:
     """Decodes a new instance of the rejection, because raising an exception changes it."""
-    refusal = decode_outcome(stored).rejection()
-    assert refusal is not None
-    return refusal
+    rejection = decode_outcome(stored).rejection()
+    assert rejection is not None
+    return rejection

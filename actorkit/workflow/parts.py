@@ -44,9 +44,9 @@ _CHANNEL_MAX_CHARS: Final = 128
 _MARKS_MAX: Final = 10_000
 """This many marks fit into an event beside its parts."""
 _OFFSET_MAX: Final = 1 << 62
-_LIFE_MAX_CHARS: Final = 100
+_REVISION_MAX_CHARS: Final = 100
 _OFFSET: Final = re.compile(r"-?[0-9]{1,19}")
-_TOKEN: Final = re.compile(rf"([0-9]{{1,18}})-([0-9]{{1,18}})-([!-~]{{0,{_LIFE_MAX_CHARS}}})")
+_TOKEN: Final = re.compile(rf"([0-9]{{1,18}})-([0-9]{{1,18}})-([!-~]{{0,{_REVISION_MAX_CHARS}}})")
 
 decode_part: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
@@ -84,12 +84,12 @@ class Position(NamedTuple):
     """The offset to read next."""
     confirmed: int = 0
     """The reader's parts before this offset were stored."""
-    life: str = ""
+    revision: str = ""
     """Names the version of the channel that the reader has read; empty: unknown."""
 
     @property
     def token(self) -> str:
-        return f"{self.offset}-{self.confirmed}-{self.life[:_LIFE_MAX_CHARS]}"
+        return f"{self.offset}-{self.confirmed}-{self.revision[:_REVISION_MAX_CHARS]}"
 
 
 def position_after(after: object) -> Position:
@@ -110,7 +110,7 @@ class Cut(msgspec.Struct, frozen=True):
 
     channel: str
     offset: int
-    said: int
+    from_function: int = msgspec.field(name="said")
     """The number of remaining parts that the current workflow function has published."""
     at: int = 0
     """The sequence of the last event before the rewind."""
@@ -126,7 +126,7 @@ class ChannelParts(msgspec.Struct, frozen=True):
 
     channel: str
     parts: tuple[bytes, ...]
-    said: int
+    from_function: int = msgspec.field(name="said")
     """The number of these parts that the workflow function itself has published."""
     marks: tuple[Mark, ...] = ()
 
@@ -162,9 +162,9 @@ class Tail:
     __slots__ = (
         "_begun",
         "_changed",
-        "_drive",
         "_later",
         "_marks",
+        "_prefix",
         "_replayed",
         "_size",
         "_source",
@@ -173,15 +173,15 @@ class Tail:
         "parts",
     )
 
-    def __init__(self, first: int, said: int, drive: str, changed: Callable[[], None]) -> None:
-        """``first`` parts are stored. The current workflow function has published ``said`` of them."""
+    def __init__(self, first: int, from_function: int, prefix: str, changed: Callable[[], None]) -> None:
+        """``first`` parts are stored. The current workflow function has published ``from_function`` of them."""
         self.first = first
         """The offset of the first of them. The parts before it are stored, or on their way to the journal."""
         self.parts: list[bytes] = []
-        self._drive = drive
+        self._prefix = prefix
         self._taken_back = 0
         self._changed = changed
-        self._replayed = said
+        self._replayed = from_function
         """The number of stored parts that the function will publish again during its replay."""
         self._marks: list[Mark] = []
         """The marks of the storable parts."""
@@ -195,26 +195,26 @@ class Tail:
         """The parts that the function has published meanwhile, each with the number of outcomes before it."""
 
     @property
-    def life(self) -> str:
+    def revision(self) -> str:
         """Changes whenever parts are taken back."""
-        return f"{self._drive}.{self._taken_back}"
+        return f"{self._prefix}.{self._taken_back}"
 
-    def say(self, part: bytes, told: int) -> None:
-        """Adds a part that the workflow function has published after ``told`` outcomes."""
+    def add_from_function(self, part: bytes, outcome_count: int) -> None:
+        """Adds a part that the workflow function has published after ``outcome_count`` outcomes."""
         if self._replayed:
             self._replayed -= 1
         elif self._source:
-            self._later.append((part, told))
+            self._later.append((part, outcome_count))
         else:
             self.parts.append(part)
-            self._mark(told, 1, 1)
+            self._mark(outcome_count, 1, 1)
             self._changed()
 
-    def _mark(self, told: int, count: int, said: int) -> None:
-        if self._marks and self._marks[-1][0] == told:
-            _, earlier, earlier_said = self._marks.pop()
-            count, said = count + earlier, said + earlier_said
-        self._marks.append((told, count, said))
+    def _mark(self, outcome_count: int, count: int, from_function: int) -> None:
+        if self._marks and self._marks[-1][0] == outcome_count:
+            _, earlier, earlier_from_function = self._marks.pop()
+            count, from_function = count + earlier, from_function + earlier_from_function
+        self._marks.append((outcome_count, count, from_function))
 
     def publish(self, source: str, part: bytes) -> None:
         """Adds a part from a step. Raises ``ChannelBusy`` while another step publishes: their parts would mix."""
@@ -239,17 +239,17 @@ class Tail:
             self._taken_back += 1
             self._changed()
 
-    def ended(self, source: str, told: int, *, again: bool) -> None:
-        """Ends the parts of a step, whose outcome follows ``told`` others; ``again``: they do not count."""
+    def ended(self, source: str, outcome_count: int, *, again: bool) -> None:
+        """Ends the parts of a step, whose outcome follows ``outcome_count`` others; ``again``: they do not count."""
         if source != self._source:
             return
         if again:
             self.take_back(source, 0)
         if len(self.parts) > self._begun:
-            self._mark(told + 1, len(self.parts) - self._begun, 0)
+            self._mark(outcome_count + 1, len(self.parts) - self._begun, 0)
         self._source, later, self._later = "", self._later, []
         for each in later:
-            self.say(*each)
+            self.add_from_function(*each)
         self._changed()
 
     @property
@@ -260,27 +260,27 @@ class Tail:
     def store(self, channel: str) -> ChannelParts:
         """Removes and returns the next parts that can be stored."""
         marks, self._marks = self._marks[:_MARKS_MAX], self._marks[_MARKS_MAX:]
-        _, counts, said = zip(*marks, strict=True)
+        _, counts, from_function = zip(*marks, strict=True)
         count = sum(counts)
         stored, self.parts = self.parts[:count], self.parts[count:]
         self.first += count
         self._begun -= count
-        return ChannelParts(channel, tuple(stored), sum(said), tuple(marks))
+        return ChannelParts(channel, tuple(stored), sum(from_function), tuple(marks))
 
 
 class Channels:
     """The tails of one run in memory. A channel gets its tail with its first part."""
 
-    __slots__ = ("_life", "changed", "stored", "tails", "told")
+    __slots__ = ("_revision", "changed", "outcome_count", "stored", "tails")
 
-    def __init__(self, life: str, changed: Callable[[str | None], None]) -> None:
-        self._life = life
+    def __init__(self, revision: str, changed: Callable[[str | None], None]) -> None:
+        self._revision = revision
         self.changed = changed
         """Wakes the listeners of one channel, or of all."""
         self.stored: Mapping[str, tuple[int, int]] = {}
-        """``first`` and ``said`` of each channel, as of the beginning of the drive."""
+        """``first`` and ``from_function`` of each channel, as of the beginning of the drive."""
         self.tails: dict[str, Tail] = {}
-        self.told: Callable[[], int] = int
+        self.outcome_count: Callable[[], int] = int
         """Returns the number of outcomes that the workflow function has received."""
 
     def tail(self, channel: str) -> Tail:
@@ -289,13 +289,13 @@ class Channels:
         if tail is None:
             if channel and len({*self.stored, *self.tails, channel} - {""}) > _CHANNELS_MAX:
                 raise TooManyParts(f"a run has at most {_CHANNELS_MAX} named channels, so {channel!r} cannot be added")
-            first, said = self.stored.get(channel, (0, 0))
-            tail = self.tails[channel] = Tail(first, said, self._life, partial(self.changed, channel))
+            first, from_function = self.stored.get(channel, (0, 0))
+            tail = self.tails[channel] = Tail(first, from_function, self._revision, partial(self.changed, channel))
         return tail
 
-    def say(self, part: bytes, channel: str) -> None:
+    def add_from_function(self, part: bytes, channel: str) -> None:
         """Adds a part from the workflow function."""
-        self.tail(channel).say(part, self.told())
+        self.tail(channel).add_from_function(part, self.outcome_count())
 
     def take_back(self, source: str) -> None:
         """Drops the parts of a running step in all channels."""
@@ -305,7 +305,7 @@ class Channels:
     def ended(self, source: str, *, again: bool) -> None:
         """Ends the parts of a step in all channels."""
         for tail in self.tails.values():
-            tail.ended(source, self.told(), again=again)
+            tail.ended(source, self.outcome_count(), again=again)
 
     @property
     def storable(self) -> bool:
@@ -349,16 +349,16 @@ class Cursor:
         # A later offset than was asked for means that retention has removed the parts before it.
         if not self._known_from <= first <= self._known_from + len(self._known):
             self._known_from, self._known = first, []
-        held, start, end = self._known, first - self._known_from, first + len(parts)
-        delivered = self._known_from + len(held)
-        known = held[start : start + len(parts)]
+        kept, start, end = self._known, first - self._known_from, first + len(parts)
+        delivered = self._known_from + len(kept)
+        known = kept[start : start + len(parts)]
         if list(parts[: len(known)]) == known and (end >= delivered or end < stored):
             first, parts = delivered, parts[len(known) :]
         else:
-            del held[start:]
-        held += parts
+            del kept[start:]
+        kept += parts
         self.offset, self.confirmed = end, min(stored, end)
         if self.confirmed > self._known_from:
-            del held[: self.confirmed - self._known_from]
+            del kept[: self.confirmed - self._known_from]
             self._known_from = self.confirmed
         return first, parts

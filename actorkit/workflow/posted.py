@@ -14,10 +14,14 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from actorkit.persistence.calls import Handler
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.entity import GIVEN_MAX_BYTES, HANDLERS, Beginning
+from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.calls import run_entity
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.run_context import digest_of
 
 __all__ = ["PostedCommands"]
@@ -50,7 +54,7 @@ class PostedCommands:
 
         Raises ``TypeError`` if the command or the JSON is unsuitable.
         """
-        if command not in HANDLERS:
+        if command not in _handlers():
             raise TypeError(f"A run of {self._name} has no command {command!r}. Post one of {', '.join(_COMMANDS)}.")
         if command in ("start", "replace") and not _is_serialized(command, arguments):
             return (self._begin(*self._signature.from_json(arguments)),)
@@ -91,10 +95,14 @@ class PostedCommands:
         return found.pop()
 
 
+def _handlers() -> dict[str, Handler]:
+    return entity_type_of(run_entity()).by_stored_name
+
+
 def _is_serialized(command: str, arguments: str) -> bool:
     """True if the JSON has the command's own parameters, with MessagePack in base64, as earlier releases required."""
     try:
-        args = HANDLERS[command].signature.from_json(arguments)
+        args = _handlers()[command].signature.from_json(arguments)
         value, digest = args[1:] if command == "signal" else (args[0].arguments, args[0].digest)
         msgspec.msgpack.decode(value)
     except (TypeError, *UNDECODABLE):

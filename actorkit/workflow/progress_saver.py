@@ -5,20 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final, TypedDict, Unpack
 
 import structlog
 
 from actorkit.ids import NO_TRACE, PersistenceId
-from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
-from actorkit.workflow.entity import HANDLERS, Activity, Advance, HistorySummary
+from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Attempts, PendingSignal
 from actorkit.workflow.execution import FunctionExecution
+from actorkit.workflow.messages import Activity, HistorySummary, RunProgress
 from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
-from actorkit.workflow.parts import Channels
-from actorkit.workflow.state import Attempts, PendingSignal, Phase, chained
+from actorkit.workflow.parts import ChannelParts, Channels
+from actorkit.workflow.state import Phase, chained
 
-__all__ = ["UNSAVED_MAX", "ProgressSaver"]
+__all__ = ["UNSAVED_MAX", "LastSave", "ProgressSaver"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
@@ -28,6 +31,26 @@ _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
 """Further progress waits for one of these saves, and then goes in one piece."""
 _MANY_OUTCOMES: Final = 10_000
+
+
+class LastSave(TypedDict, total=False):
+    """The fields of ``RunProgress`` that only the last save of a coordinator sets."""
+
+    wake_us: int
+    children: tuple[str, ...]
+    result: bytes
+    rejection: bytes
+    not_compensated: tuple[tuple[str, str], ...]
+    again: Beginning
+
+
+class _Fields(LastSave, total=False):
+    consumed: tuple[int, ...]
+    checksums: tuple[int, ...]
+    committed_after: int
+    attempts: tuple[Attempts, ...]
+    compensations: tuple[tuple[str, str], ...]
+    channels: tuple[ChannelParts, ...]
 
 
 class ProgressSaver:
@@ -50,7 +73,7 @@ class ProgressSaver:
         """True if something waits for the next save, or should be visible soon."""
         self._outcomes: list[StepOutcome] = []
         self._outcomes_bytes = 0
-        self._heard: list[PendingSignal] = []
+        self._consumed: list[PendingSignal] = []
         self._attempts: dict[str, Attempts] = {}
         self._after_stored: list[Callable[[], None]] = []
         self._sent = 0
@@ -62,20 +85,20 @@ class ProgressSaver:
         self.compensated: set[str] = set()
         """The steps that have a pending compensation according to the history."""
 
-    def resume(self, situation: HistorySummary, parked: ProgressSaver | None = None) -> None:
+    def resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
         """Continues a stored history. With the saver of a ``parked`` execution, no replay follows."""
-        self.began_at, self._chain, self._waits = situation.began_at, situation.chain, situation.waits
-        self._sent = self.stored = situation.told
-        self._commit_is_sent = self.commit_is_stored = situation.committed
-        self._channels.stored = {"": (situation.published, situation.said), **situation.channels}
+        self.began_at, self._chain, self._waits = summary.began_at, summary.chain, summary.waits
+        self._sent = self.stored = summary.outcome_count
+        self._commit_is_sent = self.commit_is_stored = summary.committed
+        self._channels.stored = {"": (summary.published, summary.from_function), **summary.channels}
         if parked is not None:
             self.key_scopes, self.trace, self.compensated = parked.key_scopes, parked.trace, parked.compensated
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 
-    def has_stored(self, situation: HistorySummary) -> bool:
+    def has_stored(self, summary: HistorySummary) -> bool:
         """True if the history is as the last save has left it."""
         own = self.began_at, self._chain, self._commit_is_sent
-        return own == (situation.began_at, situation.chain, situation.committed)
+        return own == (summary.began_at, summary.chain, summary.committed)
 
     def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
         """Has the next save correct the stored compensations, after a replay."""
@@ -85,9 +108,9 @@ class ProgressSaver:
     def add(self, outcome: StepOutcome, signal: PendingSignal | None = None) -> None:
         """Adds an outcome, with the signal that it consumes."""
         self._outcomes.append(outcome)
-        self._outcomes_bytes += len(outcome.reply) + len(outcome.refusal)
+        self._outcomes_bytes += len(outcome.reply) + len(outcome.rejection)
         if signal is not None:
-            self._heard.append(signal)
+            self._consumed.append(signal)
 
     def add_attempts(self, attempts: Attempts, after_stored: Callable[[], None] | None = None) -> None:
         self._attempts[attempts.step] = attempts
@@ -107,7 +130,7 @@ class ProgressSaver:
         is_due = is_awaited or self.is_wanted or waits_differ or len(self._outcomes) >= UNSAVED_MAX
         return is_due and self.in_flight < _IN_FLIGHT_MAX
 
-    def has_news(self, execution: FunctionExecution) -> bool:
+    def has_unsaved(self, execution: FunctionExecution) -> bool:
         """True if there is anything to save, other than compensations."""
         if execution.waits_changes != self._waits_changes:
             if tuple(execution.waits) != self._waits:
@@ -122,35 +145,37 @@ class ProgressSaver:
         activity: Activity,
         saved: Callable[[asyncio.Future[bool]], None],
         phase: str = Phase.RUNNING,
-        **more: Any,
+        **last: Unpack[LastSave],
     ) -> None:
-        """Sends all progress, and ``more`` fields of ``Advance``. Without an execution only the phase changes."""
+        """Sends all progress, and ``more`` fields of ``RunProgress``. Without an execution only the phase changes."""
         outcomes = self._outcomes
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
             hint = "Use run.again(...) to start a new history."
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
+        more: _Fields = {**last}
         if execution is not None:
-            more = self._progress_of(execution, is_end=phase == Phase.DONE) | more
-        if self._heard:
-            more["heard"] = tuple(signal.number for signal in self._heard)
-            more["checksums"] = tuple(signal.checksum for signal in self._heard)
+            more.update(self._progress_of(execution, is_end=phase == Phase.DONE))
+        if self._consumed:
+            more["consumed"] = tuple(signal.number for signal in self._consumed)
+            more["checksums"] = tuple(signal.checksum for signal in self._consumed)
         encoded = encode_outcomes(outcomes) if outcomes else b""
-        advance = Advance(
+        advance = RunProgress(
             self.began_at, self._chain, phase, activity, len(outcomes), encoded, waits=self._waits, **more
         )
         self._sent += len(outcomes)
         self._chain = chained(self._chain, encoded)
         confirmed = partial(self._answered, self._sent, self._commit_is_sent, self._after_stored, saved)
-        self._outcomes, self._outcomes_bytes, self._heard, self._attempts, self._after_stored = [], 0, [], {}, []
+        self._outcomes, self._outcomes_bytes, self._consumed, self._attempts, self._after_stored = [], 0, [], {}, []
         self.is_wanted = False
         self.in_flight += 1
-        call: Call[bool] = Call(self._region, self._pid, HANDLERS["advance"], (advance,), trace=self.trace)
+        call = run_call(self._region, self._pid, RunEntity.advance, advance)
+        call.trace = self.trace
         # The history rejects the call if another node executes the run by now.
         call.fence = self._fence
         self._region.begin(call).add_done_callback(confirmed)
 
-    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> dict[str, Any]:
-        progress: dict[str, Any] = {"channels": self._channels.store()} if self._channels.tails else {}
+    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> _Fields:
+        progress: _Fields = {"channels": self._channels.store()} if self._channels.tails else {}
         if execution.committed and not self._commit_is_sent:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:

@@ -45,10 +45,10 @@ class Quarantine:
         self._round_size = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    def enter(self, suspect: object, suspicion: int, tell: Callable[[Standing], None]) -> None:
+    def enter(self, suspect: object, suspicion: int, notify: Callable[[Standing], None]) -> None:
         """Queues a suspect. ``suspicion`` counts its interruptions since it became one."""
         self._entered += 1
-        self._waiting[suspect] = tell
+        self._waiting[suspect] = notify
         heappush(self._queue, (-suspicion, self._entered, suspect))
         self._round_s = max(self._round_s, _ROUND_FIRST_S * 2 ** min(suspicion, _DOUBLINGS_MAX))
         self._round_size += 1
@@ -75,8 +75,8 @@ class Quarantine:
             pass
         previous, self._in_turn = self._running.get(self._in_turn), suspect
         standing = Standing.IN_TURN if self._running else Standing.ALONE
-        tell = self._running[suspect] = self._waiting.pop(suspect)
+        notify = self._running[suspect] = self._waiting.pop(suspect)
         self._timer = self._loop.call_later(self._round_s / self._round_size, self._next_turn)
         if previous is not None:
             previous(Standing.PAST_TURN)
-        tell(standing)
+        notify(standing)

@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
 
 from actorkit.call_context import capture
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
-from actorkit.persistence.commands import Method
+from actorkit.persistence.commands import HandlerDeclaration, Method
 from actorkit.serialization.encoding import Encoding, check_size
-from actorkit.workflow.entity import GIVEN_MAX_BYTES, HANDLERS, Beginning, RunStatus
+from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.calls import run_call, run_entity, run_handler
 from actorkit.workflow.execution import Follower, FunctionExecution
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.parts import Part, Position, checked_channel, position_after
 from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.texts import storable
 
+if TYPE_CHECKING:
+    from actorkit.workflow.entity import RunEntity
+    from actorkit.workflow.messages import RunStatus
+
 __all__ = ["RunReference"]
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 @runtime_checkable
@@ -123,7 +131,7 @@ class RunReference(Generic[P, R]):
             TypeError: The arguments do not match the signature.
             Rejected: The run was started with other arguments.
         """
-        return self._call("start", self._beginning(*args, **kwargs))
+        return self._call(run_entity().start, self._beginning(*args, **kwargs))
 
     @property
     def replace(self) -> RunCommand[P]:
@@ -140,7 +148,7 @@ class RunReference(Generic[P, R]):
         def arguments(*args: object, **kwargs: object) -> tuple[Beginning]:
             return (beginning(*args, **kwargs),)
 
-        return RunCommand(self._method("replace"), arguments)
+        return RunCommand(self._method(run_entity().replace), arguments)
 
     def result(self) -> Coroutine[Any, Any, R]:
         """Waits until the run has finished.
@@ -163,7 +171,7 @@ class RunReference(Generic[P, R]):
 
         To make a repeated call take effect once, use `signal.options(idempotency_key=...)`.
         """
-        return SignalCommand(self._method("signal"), _signal_arguments)
+        return SignalCommand(self._method(run_entity().signal), _signal_arguments)
 
     def parts(self, *, after: int | str = -1, channel: str = "") -> AsyncIterator[Part]:
         """Yields the stored parts of one channel, and then new ones, until the run has ended.
@@ -208,7 +216,7 @@ class RunReference(Generic[P, R]):
         """
         if not isinstance(self._target, FunctionExecution):
             raise TypeError(f"Only a workflow can relay {self!r}. Get the reference from run.get(), or use parts().")
-        await self._target.relay(self._pid, checked_channel(channel), checked_channel(into))
+        await self._target.forward_parts(self._pid, checked_channel(channel), checked_channel(into))
 
     @property
     def cancel(self) -> RunCommand[[]]:
@@ -219,7 +227,7 @@ class RunReference(Generic[P, R]):
 
         To make a repeated call take effect once, use `cancel.options(idempotency_key=...)`.
         """
-        return RunCommand(self._method("cancel"), tuple)
+        return RunCommand(self._method(run_entity().cancel), tuple)
 
     def terminate(self, reason: str = "") -> Coroutine[Any, Any, list[str]]:
         """Ends the run at once, in any phase, without running its code. Callers that wait get `RunTerminated`.
@@ -236,7 +244,7 @@ class RunReference(Generic[P, R]):
         Raises:
             Rejected: The run has already finished.
         """
-        return self._call("terminate", storable(reason))
+        return self._call(run_entity().terminate, storable(reason))
 
     async def rewind(self, step: str, *, force: bool = False) -> list[str]:
         """Rewinds a held run to the point before a step, and resumes it.
@@ -265,7 +273,7 @@ class RunReference(Generic[P, R]):
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
         """Returns the run's phase, its current step with the attempt and the last error, and what it waits for."""
-        return self._call("status")
+        return self._call(run_entity().status)
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:
         target = self._target
@@ -273,12 +281,13 @@ class RunReference(Generic[P, R]):
             raise TypeError(f"An entity cannot wait for the result of {self!r}. Use self.send(run.start(...)) instead.")
         return cast("R", await target.result(self._pid, cast("Call[bool] | None", start), self._reply))
 
-    def _method(self, name: str) -> Method[..., None]:
-        return Method(self._target, self._pid, HANDLERS[name], None, None)
+    def _call(self, method: HandlerDeclaration[RunEntity, Q, T], *args: Q.args, **kwargs: Q.kwargs) -> Call[T]:
+        call = run_call(self._target, self._pid, method, *args, **kwargs)
+        call.trace = capture.trace()
+        return call
 
-    def _call(self, name: str, *args: object) -> Coroutine[Any, Any, Any]:
-        # These arguments are made here, of what has been checked already.
-        return Call(self._target, self._pid, HANDLERS[name], args, trace=capture.trace())
+    def _method(self, method: HandlerDeclaration[RunEntity, Q, None]) -> Method[Q, None]:
+        return Method(self._target, self._pid, run_handler(method), None, None)
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"

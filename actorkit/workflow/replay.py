@@ -12,16 +12,17 @@ from actorkit.journal.protocols import Journal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import HistorySummary, RunEntity
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Rewound
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
 from actorkit.workflow.run_context import Run
-from actorkit.workflow.state import Attempts, Began, Committed, Rewound, Told
 
 __all__ = ["HistoryReader", "prepare", "replay"]
 
 _PAGE_EVENTS: Final = 1_000
-_TOLD_AT_ONCE: Final = 200
+_OUTCOMES_AT_ONCE: Final = 200
 """Outcomes that are replayed in one turn of the loop."""
 _codec: Final = entity_type_of(RunEntity).codec
 
@@ -29,10 +30,10 @@ _codec: Final = entity_type_of(RunEntity).codec
 class HistoryReader:
     """Reads one history once. Its attributes are complete when ``outcomes`` has ended."""
 
-    def __init__(self, journal: Journal, stream: str, situation: HistorySummary) -> None:
+    def __init__(self, journal: Journal, stream: str, summary: HistorySummary) -> None:
         self._journal = journal
         self._stream = stream
-        self._situation = situation
+        self._summary = summary
         self.began: Began
         """Known with the first outcome."""
         self.attempts: dict[str, Attempts] = {}
@@ -46,10 +47,10 @@ class HistoryReader:
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
         """Yields the outcomes that count, in order."""
-        situation = self._situation
-        after, data, count, rewinds = situation.began_at - 1, b"", 0, situation.rewinds
-        while after < situation.version:
-            limit = min(_PAGE_EVENTS, situation.version - after)
+        summary = self._summary
+        after, data, count, rewinds = summary.began_at - 1, b"", 0, summary.rewinds
+        while after < summary.version:
+            limit = min(_PAGE_EVENTS, summary.version - after)
             page = await self._journal.read_events(self._stream, after=after, limit=limit)
             if not page.sequences or page.sequences[0] != after + 1:
                 # The run has begun anew or has ended since the situation was read.
@@ -64,7 +65,7 @@ class HistoryReader:
                 self._note(event)
                 if isinstance(event, Rewound):
                     rewinds = rewinds[1:]
-                elif isinstance(event, Told):
+                elif isinstance(event, Progressed):
                     data += event.outcomes
                     if not event.count:
                         continue
@@ -72,7 +73,7 @@ class HistoryReader:
                         if rewinds and count >= min(rewinds):
                             exact = b"" if outcome.request is None else outcome.request.exact
                             self.dropped.setdefault(outcome.key, outcome.digest + exact)
-                            if outcome.name.endswith(" ends") and not outcome.digest and not outcome.refusal:
+                            if outcome.name.endswith(" ends") and not outcome.digest and not outcome.rejection:
                                 self.dropped_ends[outcome.name] = outcome.reply
                         else:
                             count += 1
@@ -80,7 +81,7 @@ class HistoryReader:
                     data = b""
 
     def _note(self, event: object) -> None:
-        if isinstance(event, Told):
+        if isinstance(event, Progressed):
             self.attempts.update((each.step, each) for each in event.attempts)
             self.compensations.update(event.compensations)
         elif isinstance(event, Began):
@@ -131,8 +132,8 @@ async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionE
             if execution.is_closed:
                 return
             is_overtaken = following is not None and following.number == OVERTAKING and following.is_cancel
-            execution.tell(outcome, runs=not is_overtaken)
-            if execution.told % _TOLD_AT_ONCE == 0:
+            execution.deliver(outcome, runs=not is_overtaken)
+            if execution.outcome_count % _OUTCOMES_AT_ONCE == 0:
                 await asyncio.sleep(0)
             outcome = following
     finally:

@@ -23,11 +23,12 @@ from actorkit.journal.listing import scan_streams
 from actorkit.journal.protocols import Feature
 from actorkit.journal.removal import PendingOrigin, Removal, RemovalStore, removal_store
 from actorkit.journal.removed_ids import count_removals
-from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
 from actorkit.sharding.region import Region
-from actorkit.workflow.entity import HANDLERS, Expiry, RunEntity
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.messages import Expiry
 from actorkit.workflow.state import Phase
 from actorkit.workflow.trimming import Trimmer
 
@@ -234,12 +235,12 @@ class _HistorySweeper(_Sweeper):
             if await trimmer.has_live_keys(stream):
                 return None
             pid = PersistenceId.parse(stream)
-            expiry = await Call[Expiry | None](self._region, pid, HANDLERS["expirable"], (ended_us[stream],))
+            expiry = await run_call(self._region, pid, RunEntity.expirable, ended_us[stream])
             return None if expiry is None or await trimmer.is_awaited(expiry.parents, ended_us[stream]) else expiry
 
         async def expire(stream: str) -> int | None:
             arguments = ended_us[stream], needless[stream].parents, counts[stream]
-            expiry = await Call[Expiry](self._region, PersistenceId.parse(stream), HANDLERS["expire"], arguments)
+            expiry = await run_call(self._region, PersistenceId.parse(stream), RunEntity.expire, *arguments)
             self._services.counters.runs_expired += bool(expiry.deleted_at)
             return expiry.deleted_at or None
 

@@ -7,12 +7,13 @@ from typing import Final
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
-from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
-from actorkit.workflow.entity import HANDLERS, HistorySummary, RunStatus
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.outcomes import StepOutcome
 from actorkit.workflow.replay import HistoryReader
-from actorkit.workflow.state import PendingSignal, Phase
+from actorkit.workflow.state import Phase
 from actorkit.workflow.stored_parts import planned_cuts
 
 __all__ = ["rewind"]
@@ -26,15 +27,15 @@ _RELAYED: Final = " relayed"
 
 async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
     """Drops the outcome of ``step`` and all later ones, and returns the dropped steps. Raises ``Rejected``."""
-    status = await Call[RunStatus](region, pid, HANDLERS["status"], ())
+    status = await run_call(region, pid, RunEntity.status)
     if status.phase != Phase.HELD:
         raise Rejected(
             f"The run is {status.phase}, and only a held run can be rewound."
             if status.phase
             else "There is no run of this id."
         )
-    situation = await Call[HistorySummary](region, pid, HANDLERS["situation"], ())
-    reader = HistoryReader(journal, str(pid), situation)
+    summary = await run_call(region, pid, RunEntity.summary)
+    reader = HistoryReader(journal, str(pid), summary)
     outcomes = [outcome async for outcome in reader.outcomes()]
     keep = _place_of(step, outcomes)
     committed_after = reader.committed_after
@@ -50,13 +51,13 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
             "would remain. Rewind to a later step, or use force."
         )
     if not force:
-        await _check_relays(region, dropped)
+        await _check_forwarding(region, dropped)
     signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
-    cuts = await planned_cuts(journal, str(pid), situation, keep)
+    cuts = await planned_cuts(journal, str(pid), summary, keep)
     # An earlier rewind that has returned permits counts too: the history must not go back to a seed that is void.
     returns_permits = any(outcome.is_rewind or outcome.name.startswith(_OF_LIMITS) for outcome in outcomes)
-    plan = situation.began_at, situation.chain, keep, signals, cuts, returns_permits
-    await Call[None](region, pid, HANDLERS["rewind"], plan)
+    plan = summary.began_at, summary.chain, keep, signals, cuts, returns_permits
+    await run_call(region, pid, RunEntity.rewind, *plan)
     return [outcome.key for outcome in dropped]
 
 
@@ -65,11 +66,11 @@ def _is_step(outcome: StepOutcome) -> bool:
     return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
 
 
-async def _check_relays(region: Region, dropped: list[StepOutcome]) -> None:
+async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
     """Raises ``Rejected`` if the run would relay a run that retention has removed, and so wait for ever."""
     for name in dict.fromkeys(each.name for each in dropped if each.name.endswith(_RELAYED) and "/" in each.name):
         other = PersistenceId.parse(name.removesuffix(_RELAYED))
-        if not (await Call[RunStatus](region, other, HANDLERS["status"], ())).phase:
+        if not (await run_call(region, other, RunEntity.status)).phase:
             raise Rejected(
                 f"Rewinding would relay the parts of {other} again, but that run has been removed. Rewind to a later "
                 "step, start that run again, or use force if the code does not relay it any more."
@@ -98,7 +99,7 @@ def _called(outcome: StepOutcome) -> tuple[str, ...]:
 def _is_command(region: Region, outcome: StepOutcome) -> bool:
     called = _called(outcome)
     try:
-        return bool(called) and region.handler(*called).kind == "command"
+        return bool(called) and region.handler(*called).kind.writes
     except ConfigurationError:
         # This program does not know the class, so the call may have been a command.
         return True

@@ -37,5 +37,5 @@ class AfterRewind:
 
     def restored(self, outcome: StepOutcome) -> StepOutcome:
         """Gives a wait for a run that retention has removed the end that the wait had before the rewind."""
-        reply = self._dropped_ends.get(outcome.name) if outcome.refusal and not outcome.digest else None
-        return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, refusal=b"")
+        reply = self._dropped_ends.get(outcome.name) if outcome.rejection and not outcome.digest else None
+        return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, rejection=b"")

@@ -21,7 +21,7 @@ from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import closure_call, guarded, result_encoding
-from actorkit.workflow.deterministic_loop import body_loop
+from actorkit.workflow.deterministic_loop import function_loop
 from actorkit.workflow.execution import Again, FunctionExecution, current_execution
 from actorkit.workflow.parts import checked_channel, encode_part
 from actorkit.workflow.scope import publisher
@@ -86,7 +86,7 @@ class Run:
 
         Inside a step it gives other numbers, which differ in each attempt.
         """
-        if body_loop() is not self._execution.loop:
+        if function_loop() is not self._execution.loop:
             # A replay does not repeat the step, so the function would get the step's numbers then.
             return Random()  # noqa: S311 - as the docstring says
         if self._random is None:
@@ -217,8 +217,8 @@ class Run:
             ValueError: The channel name is invalid.
         """
         # A replay counts the function's parts, so those of a step must not be among them.
-        say = publisher.get(self._execution.on_said)
-        say(encode_part(part), checked_channel(channel))
+        add_part = publisher.get(self._execution.on_publish)
+        add_part(encode_part(part), checked_channel(channel))
 
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restarts the run under the same id with an empty history: `run.again(watch, since=run.now)`.

@@ -13,7 +13,7 @@ from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
 from actorkit.workflow.dependencies import Dependencies
-from actorkit.workflow.ends import Ends
+from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.parking import Parking
 from actorkit.workflow.quarantine import Quarantine
@@ -39,7 +39,7 @@ class Slots:
         self._waiting.append(take)
         self._hand_out()
 
-    def release(self) -> None:
+    def give_back(self) -> None:
         self._free += 1
         self._hand_out()
 
@@ -56,7 +56,7 @@ class RunServices:
     loop: asyncio.AbstractEventLoop
     region: Region
     store: Store
-    ends: Ends
+    ends: EndWatcher
     clock: Clock
     settings: WorkflowSettings
     slots: dict[Slot, Slots]
@@ -67,8 +67,8 @@ class RunServices:
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
     """Begins a function marked with ``@step``, of that name; a test may look on."""
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
-    take_up_again: Callable[[str, float, int], None]
-    """Goes on with a run from its journal: its stream, the delay in seconds, and ``hears_after``."""
+    execute_later: Callable[[str, float, int], None]
+    """Goes on with a run from its journal: its stream, the delay in seconds, and ``signals_after``."""
     set_idle: Callable[[str, bool], None]
     """Says whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]

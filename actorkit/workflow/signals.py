@@ -14,9 +14,9 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.workflow.deterministic_loop import NEVER_US
+from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.outcomes import CANCELLED, TIME, StepOutcome
-from actorkit.workflow.state import PendingSignal
 from actorkit.workflow.texts import storable
 from actorkit.workflow.work import Step, Wait
 

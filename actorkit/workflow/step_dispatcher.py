@@ -17,17 +17,17 @@ from actorkit.errors import HoldRun, IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempts import run_attempt
 from actorkit.workflow.deterministic_loop import DeterministicLoop
-from actorkit.workflow.entity import Activity
+from actorkit.workflow.events import Attempts
 from actorkit.workflow.failures import KEEPS_INTERRUPTING, permanent_cause
 from actorkit.workflow.jobs import Job
+from actorkit.workflow.messages import Activity
 from actorkit.workflow.outcomes import StepOutcome, encode_checked_rejection, rejection_as_stored
 from actorkit.workflow.parts import Channels, TooManyParts
 from actorkit.workflow.progress_saver import UNSAVED_MAX, ProgressSaver
 from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.services import RunServices, Slots
-from actorkit.workflow.state import Attempts
 from actorkit.workflow.texts import error_text, storable
-from actorkit.workflow.work import ChildWait, FunctionCall, Relay, Step, Wait
+from actorkit.workflow.work import ChildWait, FunctionCall, PartForwarding, Step, Wait
 
 __all__ = ["StepDispatcher"]
 
@@ -65,16 +65,16 @@ class StepDispatcher:
         self.children: dict[Step[Any], str] = {}
         """The steps that do nothing but wait for another run, with its stream."""
         self._jobs: dict[Step[Any], Job] = {}
-        self._relays: set[Job] = set()
+        self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
         """Jobs that have failed, or that go on although they are abandoned."""
-        self._gated: deque[Job] = deque()
+        self._blocked: deque[Job] = deque()
         """Jobs that rest on what is not stored yet, in the order in which that is stored."""
         self._dropped: dict[str, bytes] = {}
         self._is_halted = False
         self._resumed_at = -1
         """After a possible crash, the number of stored outcomes. A step that rests on no more may have begun."""
-        self._parked: list[Job] = []
+        self._deferred: list[Job] = []
         """Jobs that do not start because the shard is to leave."""
         self._has_results = False
         self.running = 0
@@ -89,11 +89,11 @@ class StepDispatcher:
     @property
     def only_follows(self) -> bool:
         """True if there are steps, and all of them wait for other runs or relay their parts."""
-        return 0 < len(self._jobs) == len(self.children) + len(self._relays)
+        return 0 < len(self._jobs) == len(self.children) + len(self._forwarding)
 
     @property
-    def has_gated(self) -> bool:
-        return bool(self._gated)
+    def has_blocked(self) -> bool:
+        return bool(self._blocked)
 
     @property
     def is_lost(self) -> bool:
@@ -116,13 +116,13 @@ class StepDispatcher:
     # ------------------------------------------------------------------------------------------- asked by the drive
 
     def resume(
-        self, steps: Iterable[Step[Any]], told: int, attempts: dict[str, Attempts], dropped: dict[str, bytes]
+        self, steps: Iterable[Step[Any]], outcome_count: int, attempts: dict[str, Attempts], dropped: dict[str, bytes]
     ) -> None:
         """Takes the steps that are open after a replay."""
         self._dropped = dropped
-        self.surely_new = told + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
+        self.surely_new = outcome_count + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
         after_crash = self._services.seen_alive.pop(self._stream, None) != self._fence[1]
-        self._resumed_at = told if after_crash else -1
+        self._resumed_at = outcome_count if after_crash else -1
         for job in self._add(steps, is_replayed=True):
             job.resume(attempts.get(job.step.key), after_crash=after_crash)
             if job.failed:
@@ -131,29 +131,29 @@ class StepDispatcher:
     def add(self, steps: Iterable[Step[Any]]) -> None:
         """Takes steps that the function has just asked for. ``begin`` starts them."""
         for job in self._add(steps, is_replayed=False):
-            if job.step.rests_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
+            if job.step.depends_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
                 job.resume(None, after_crash=True)
 
     def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[Job]:
         for step in steps:
             if not isinstance(step.work, Wait):
                 job = self._jobs[step] = Job(step, is_replayed=is_replayed)
-                self._gated.append(job)
+                self._blocked.append(job)
                 yield job
 
-    def begin(self, told: int) -> None:
+    def begin(self, outcome_count: int) -> None:
         """Starts the steps that depend on no outcome that could still be lost."""
-        saver, gated = self._saver, self._gated
-        while gated:
-            job = gated[0]
+        saver, blocked = self._saver, self._blocked
+        while blocked:
+            job = blocked[0]
             step = job.step
             if not job.is_stopped and (
-                told - saver.stored > _UNSTORED_MAX
-                or step.rests_on > saver.stored
+                outcome_count - saver.stored > _UNSTORED_MAX
+                or step.depends_on > saver.stored
                 or (step.committed and not saver.commit_is_stored)
             ):
                 return
-            gated.popleft()
+            blocked.popleft()
             self._start(job)
 
     def abandon(self, step: Step[Any]) -> None:
@@ -192,13 +192,13 @@ class StepDispatcher:
             if job.timer is not None:
                 job.timer.cancel()
             if job.task is None:
-                self._release(job)
+                self._free_slot(job)
             elif cancel:
                 job.cancel()
             elif job.current is not None:
                 job.current.is_cancelled = True
-        for held in (self._gated, self._notable, self._relays, self._parked, self.children):
-            held.clear()
+        for collection in (self._blocked, self._notable, self._forwarding, self._deferred, self.children):
+            collection.clear()
 
     # ------------------------------------------------------------------------------------ asked when the shard leaves
 
@@ -223,9 +223,9 @@ class StepDispatcher:
         self.flush()
         return [f"{self._stream} {job.step.key}" for job in jobs]
 
-    def unpark(self) -> None:
-        parked, self._parked = self._parked, []
-        for job in parked:
+    def start_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        for job in deferred:
             self._start_again(job)
 
     # -------------------------------------------------------------------------------------------------- all attempts
@@ -245,9 +245,9 @@ class StepDispatcher:
             if not work.has_ended and not job.is_replayed:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
-        elif isinstance(work, Relay):
+        elif isinstance(work, PartForwarding):
             # It takes no slot, or relays could take all of them from the steps that they wait for.
-            self._relays.add(job)
+            self._forwarding.add(job)
             self._begin_task(job)
         elif job.interrupted > 1:
             self._start_suspect(job)
@@ -294,38 +294,38 @@ class StepDispatcher:
                 f"process{failures}"
             )
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
-        self._finish(job, refusal=rejection_as_stored(StepFailed(storable(why))))
+        self._finish(job, rejection=rejection_as_stored(StepFailed(storable(why))))
 
     def _stop(self, job: Job) -> None:
         if job.is_stopped:
             return
         job.is_stopped = True
         if job.task is None:
-            self._finish(job, refusal=_ABANDONED)
+            self._finish(job, rejection=_ABANDONED)
         else:
             # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
             self._channels.ended(job.step.key, again=False)
             self.children.pop(job.step, None)
             job.cancel()
 
-    def _finish(self, job: Job, reply: bytes = b"", refusal: bytes = b"") -> None:
+    def _finish(self, job: Job, reply: bytes = b"", rejection: bytes = b"") -> None:
         step = job.step
         job.is_stopped = True
         if job.timer is not None:
             job.timer.cancel()
-        self._release(job)
+        self._free_slot(job)
         del self._jobs[step]
-        self._relays.discard(job)
+        self._forwarding.discard(job)
         self._notable.pop(job, None)
         self.children.pop(step, None)
         self._channels.ended(step.key, again=False)
         now_us = self._services.clock.wall_us()
         took_us = None
-        if job.began_s is not None and refusal is not _ABANDONED:
+        if job.began_s is not None and rejection is not _ABANDONED:
             took_us = int((self._services.loop.time() - job.began_s) * 1e6)
         shown = took_us, job.failed, step.compensates
         self.outcomes.append(
-            StepOutcome(step.name, step.number, step.digest, now_us, reply, refusal, step.request, *shown)
+            StepOutcome(step.name, step.number, step.digest, now_us, reply, rejection, step.request, *shown)
         )
 
     def _hold(self, job: Job, why: str, error: str) -> None:
@@ -375,7 +375,7 @@ class StepDispatcher:
             why = f"Non-determinism: {job.step.key} is called with other arguments than before. {error}"
             self._hold(job, why, error_text(error))
         elif isinstance(error, Rejected):
-            self._finish(job, refusal=rejection_as_stored(error))
+            self._finish(job, rejection=rejection_as_stored(error))
         else:
             self._failed(job, error)
         self.changed()
@@ -403,9 +403,9 @@ class StepDispatcher:
         if suspicion < 0:
             self._request_slot(job)
         else:
-            self._services.quarantine.enter(job, suspicion, partial(self._stands, job))
+            self._services.quarantine.enter(job, suspicion, partial(self._on_standing, job))
 
-    def _stands(self, job: Job, standing: Standing) -> None:
+    def _on_standing(self, job: Job, standing: Standing) -> None:
         starts, job.standing = job.standing is None, standing
         if starts:
             self._request_slot(job)
@@ -423,8 +423,8 @@ class StepDispatcher:
         if job.is_stopped or self._is_halted:
             return False
         if self._fence[0] in self._services.grace.leaving:
-            self._release(job)
-            self._parked.append(job)
+            self._free_slot(job)
+            self._deferred.append(job)
             return False
         job.slots = slots
         self.running += 1
@@ -435,19 +435,19 @@ class StepDispatcher:
             self._begin_task(job)
         return True
 
-    def _release(self, job: Job) -> None:
+    def _free_slot(self, job: Job) -> None:
         if job.interrupted:
             job.standing = None
             self._services.quarantine.leave(job)
         slots, job.slots = job.slots, None
         if slots is not None:
             self.running -= 1
-            slots.release()
+            slots.give_back()
 
     def _begin_task(self, job: Job) -> None:
         if job.is_interrupted:
             job.is_interrupted = False
-            self._release(job)
+            self._free_slot(job)
             self._start(job)
         elif not job.is_stopped and not self._is_halted:
             job.reply = None
@@ -466,8 +466,8 @@ class StepDispatcher:
             if isinstance(work, FunctionCall):
                 key = partial(self._key_of, job.step)
                 job.reply = (await run_attempt(self._services, self._stream, self._channels, job, work, key),)
-            elif isinstance(work, Relay):
-                await self._relay(job, work)
+            elif isinstance(work, PartForwarding):
+                await self._forward_parts(job, work)
                 job.reply = (None,)
             else:
                 assert isinstance(work, ChildWait)
@@ -478,7 +478,7 @@ class StepDispatcher:
         except BaseException as error:  # noqa: BLE001 - also a CancelledError from inside a library is a failed attempt
             job.reply = error
 
-    async def _relay(self, job: Job, work: Relay) -> None:
+    async def _forward_parts(self, job: Job, work: PartForwarding) -> None:
         try:
             tail, source = self._channels.tail(work.into), job.step.key
             async for first, parts in self._services.ends.pages(work.pid, 0, work.channel):
@@ -505,14 +505,14 @@ class StepDispatcher:
         if job.current is not None:
             # A thread that the attempt has left behind can stop now.
             job.current.is_cancelled, job.current, self._has_results = True, None, True
-        self._release(job)
+        self._free_slot(job)
         if job.step not in self._jobs:
             return
         self.children.pop(job.step, None)
         if isinstance(reply, tuple | Rejected) and not is_interrupted:
             self._store(job, reply)
         elif job.is_stopped:
-            self._finish(job, refusal=_ABANDONED)
+            self._finish(job, rejection=_ABANDONED)
         elif is_interrupted:
             self._channels.ended(job.step.key, again=True)
             self._start(job)

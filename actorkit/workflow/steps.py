@@ -223,14 +223,14 @@ def publish(part: object, *, channel: str = "") -> None:
         RuntimeError: Another step of the run is publishing in the same channel, the step has published 16 MiB in this
             channel, or there are more than 256 channels.
     """
-    say = publisher.get(None)
-    if say is not None:
+    add_part = publisher.get(None)
+    if add_part is not None:
         try:
             encoded, channel = encode_part(part), checked_channel(channel)
         except (TypeError, ValueError) as error:
             mark_permanent(error)
             raise
-        say(encoded, channel)
+        add_part(encoded, channel)
     elif (execution := current_execution()) is not None:
         execution.publish(encode_part(part), checked_channel(channel))
 

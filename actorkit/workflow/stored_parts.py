@@ -9,9 +9,10 @@ from typing import Any, Final
 
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.workflow.entity import HistorySummary, RunEntity
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.events import PartsPublished, Progressed, Rewound
+from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.parts import Cut
-from actorkit.workflow.state import PartsPublished, Rewound, Told
 
 __all__ = ["PAGE_MAX_BYTES", "planned_cuts", "stored_page"]
 
@@ -61,30 +62,34 @@ def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tup
     return parts if cut is None else parts[: max(cut.offset - event.first, 0)]
 
 
-async def planned_cuts(journal: Journal, stream: str, situation: HistorySummary, keep: int) -> tuple[Cut, ...]:
+async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, keep: int) -> tuple[Cut, ...]:
     """The cuts that remove all parts that depend on more than ``keep`` outcomes of the current history."""
     cuts: dict[str, Cut] = {}
-    said, marked_until, told = Counter[str](), Counter[str](), 0
-    names = PartsPublished.event_name, Told.event_name, Rewound.event_name
-    async for _, event in _events(journal, stream, situation.began_at, situation.version, *names):
-        if isinstance(event, Told):
-            told += event.count
+    from_function, marked_until, outcome_count = Counter[str](), Counter[str](), 0
+    names = PartsPublished.event_name, Progressed.event_name, Rewound.event_name
+    async for _, event in _events(journal, stream, summary.began_at, summary.version, *names):
+        if isinstance(event, Progressed):
+            outcome_count += event.count
         elif isinstance(event, Rewound):
-            told = event.keep
+            outcome_count = event.keep
             for cut in event.cuts:
-                said[cut.channel], marked_until[cut.channel] = cut.said, cut.offset
+                from_function[cut.channel], marked_until[cut.channel] = cut.from_function, cut.offset
             if event.keep <= keep:
                 # The parts that this earlier rewind has left stay.
                 cuts.clear()
         elif event.first >= marked_until[event.channel]:
             channel, offset = event.channel, event.first
             # Parts that an earlier release has stored have no marks. They may depend on any outcome before them.
-            unmarked = told, len(event.channel_parts or event.parts), event.channel_said or event.said
+            unmarked = (
+                outcome_count,
+                len(event.channel_parts or event.parts),
+                event.channel_from_function or event.from_function,
+            )
             for depends_on, count, by_function in event.marks or (unmarked,):
                 if depends_on > keep:
-                    cuts.setdefault(channel, Cut(channel, offset, said[channel]))
+                    cuts.setdefault(channel, Cut(channel, offset, from_function[channel]))
                 offset += count
-                said[channel] += by_function
+                from_function[channel] += by_function
             marked_until[channel] = offset
     return tuple(cuts.values())
 

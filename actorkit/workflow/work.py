@@ -18,7 +18,7 @@ from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
 __all__ = [
     "ChildWait",
     "FunctionCall",
-    "Relay",
+    "PartForwarding",
     "Slot",
     "Step",
     "Wait",
@@ -79,7 +79,7 @@ class ChildWait(msgspec.Struct, frozen=True):
     """True if the run has probably ended already."""
 
 
-class Relay(msgspec.Struct, frozen=True):
+class PartForwarding(msgspec.Struct, frozen=True):
     """A step that copies one channel of another run into a channel of this one, until that run has ended."""
 
     pid: PersistenceId
@@ -87,7 +87,7 @@ class Relay(msgspec.Struct, frozen=True):
     into: str
 
 
-Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | Relay | Wait
+Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | PartForwarding | Wait
 
 
 class Step(Generic[T]):
@@ -97,6 +97,7 @@ class Step(Generic[T]):
         "asked_at",
         "committed",
         "compensates",
+        "depends_on",
         "digest",
         "earlier_digests",
         "future",
@@ -106,11 +107,10 @@ class Step(Generic[T]):
         "name",
         "number",
         "outcome",
+        "outcome_future",
         "reply",
         "request",
-        "rests_on",
         "scopes",
-        "settled",
         "suspect",
         "trace",
         "value",
@@ -125,7 +125,7 @@ class Step(Generic[T]):
         work: Work,
         reply: Encoding,
         future: asyncio.Future[T],
-        rests_on: int,
+        depends_on: int,
     ) -> None:
         self.name = name
         self.number = number
@@ -139,7 +139,7 @@ class Step(Generic[T]):
         """The encoding of its reply."""
         self.future = future
         """The future that the body awaits; cancelled where it does not wait any more."""
-        self.rests_on = rests_on
+        self.depends_on = depends_on
         """The number of outcomes that have to be stored before the step begins."""
         self.asked_at = 0
         """The number of outcomes before the function asked for it."""
@@ -158,7 +158,7 @@ class Step(Generic[T]):
         self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
         self.value: T | None = None
-        self.settled: asyncio.Future[None] | None = None
+        self.outcome_future: asyncio.Future[None] | None = None
         """A future for awaiting an outcome that the body itself does not wait for."""
 
     @property
@@ -184,30 +184,30 @@ class Step(Generic[T]):
             return stored in work.handler.signature.earlier_digests(work.args, work.pid.type)
         return self.earlier_digests is not None and stored in self.earlier_digests()
 
-    async def settle(self) -> StepOutcome:
+    async def wait_for_outcome(self) -> StepOutcome:
         """Waits for the outcome of a step that may have been abandoned."""
         if self.outcome is None:
-            self.settled = self.settled or self.future.get_loop().create_future()
-            await self.settled
+            self.outcome_future = self.outcome_future or self.future.get_loop().create_future()
+            await self.outcome_future
         assert self.outcome is not None
         return self.outcome
 
     @property
     def is_command(self) -> bool:
-        return isinstance(self.work, Call) and self.work.handler.kind == "command"
+        return isinstance(self.work, Call) and self.work.handler.kind.writes
 
     @property
-    def surely_refused(self) -> bool:
+    def surely_rejected(self) -> bool:
         """True if the step certainly had no effect. A step that has used up its attempts may have had one."""
         outcome = self.outcome
         return (
             outcome is not None
-            and bool(outcome.refusal)
-            and not isinstance(decode_rejection(outcome.refusal), StepFailed)
+            and bool(outcome.rejection)
+            and not isinstance(decode_rejection(outcome.rejection), StepFailed)
         )
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
         """True if the step has the same outcome however often it is started."""
         if not self.is_command:
             return False
-        return not outcome.refusal or decode_rejection(outcome.refusal).remembered
+        return not outcome.rejection or decode_rejection(outcome.rejection).remembered

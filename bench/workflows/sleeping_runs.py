@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Acquired, Append, Appended, NewEvent, Rem
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import StoredCall, encode_stored_call
-from actorkit.workflow.entity import Began, Waits
+from actorkit.workflow.events import Began, Waits
 from bench.measure import resident_mib, result, scratch
 
 RUNS = 1_000_000

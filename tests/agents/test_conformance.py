@@ -8,9 +8,9 @@ from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
 from actorkit import ActorSystem, Run, workflow
 from actorkit.pydantic_ai import Durable
+from actorkit.workflow.events import Progressed, Rewound
 from actorkit.workflow.host import _codec
 from actorkit.workflow.outcomes import decode_outcomes
-from actorkit.workflow.state import Rewound, Told
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +53,7 @@ class Engine:
             recovered = await self.ended(system, run.id)
             if after is None:
                 return recovered
-            units = [each for each in await self.outcomes(system, run.id) if not each.refusal]
+            units = [each for each in await self.outcomes(system, run.id) if not each.rejection]
             await system.get(conformance, run.id).rewind(units[after].key)
             return await self.ended(system, run.id)
 
@@ -64,15 +64,15 @@ class Engine:
         status = await system.get(conformance, id).status()
         assert "held for the suite" in status.why
         steps = [(each.name.removeprefix(f"{agents[id].name}__"), each) for each in await self.outcomes(system, id)]
-        units = [name for name, each in steps if not each.refusal]
-        return EngineRun(id, outputs.pop(id), units, failed=[name for name, each in steps if each.refusal])
+        units = [name for name, each in steps if not each.rejection]
+        return EngineRun(id, outputs.pop(id), units, failed=[name for name, each in steps if each.rejection])
 
     async def outcomes(self, system, id):
         outcomes = []
         page = await system.store.read_events(f"{conformance.name}/{id}", after=0, limit=1000)
         for kind, payload in zip(page.kinds, page.payloads, strict=True):
             event = _codec.decode(*kind, payload)
-            if isinstance(event, Told) and event.count:
+            if isinstance(event, Progressed) and event.count:
                 outcomes += decode_outcomes(event.outcomes)
             elif isinstance(event, Rewound):
                 del outcomes[event.keep :]

@@ -10,7 +10,7 @@ import pytest
 from actorkit import Rejected, Run, publish, step, workflow
 from actorkit.limits import Limit, Rule
 from actorkit.queries.run_timeline import read_run
-from actorkit.workflow import progress_saver as saving
+from actorkit.workflow import progress_saver
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, encode_outcomes
 from tests.console.bank import ConAccount
 from tests.workflow.kit import reaches, restarted, settings
@@ -264,7 +264,7 @@ def test_the_previous_release_reads_an_outcome_with_a_duration():
 
 
 async def test_steps_of_the_previous_release_get_no_duration_and_no_mark(actor_system, monkeypatch):
-    monkeypatch.setattr(saving, "encode_outcomes", as_released)
+    monkeypatch.setattr(progress_saver, "encode_outcomes", as_released)
     system = await actor_system(ConAccount)
     with pytest.raises(Rejected):
         await system.get(tl_saga, "r")("reject")

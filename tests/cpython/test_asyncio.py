@@ -28,7 +28,7 @@ def played(body):
     with closing(FunctionExecution("played/p", 0)) as execution:
         execution.run(body)
         while execution.ending is None:
-            execution.tell(outcome_of(next(iter(execution.open.values()))))
+            execution.deliver(outcome_of(next(iter(execution.open.values()))))
         assert isinstance(execution.ending, Returned), execution.ending
         return execution.ending.value
 

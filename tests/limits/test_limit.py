@@ -10,7 +10,7 @@ import pytest
 import actorkit
 from actorkit import Limit, Rejected, Rule, Run, RunCancelled, step, workflow
 from actorkit.errors import ConfigurationError, DeclarationError
-from actorkit.limits import entity as gate
+from actorkit.limits import entity as limit_entity
 from actorkit.limits import list_limits, read_limit
 from actorkit.persistence.records import decode_metadata
 from actorkit.testing import killed_everywhere, replayed_everywhere, to
@@ -93,9 +93,9 @@ async def test_the_rate_of_a_key_holds_while_runs_queue_for_the_total(actor_syst
 
 
 async def test_a_high_rate_is_reached_although_reminders_come_late(actor_system, monkeypatch):
-    remind = gate.LimitEntity.remind
+    remind = limit_entity.LimitEntity.remind
     monkeypatch.setattr(
-        gate.LimitEntity,
+        limit_entity.LimitEntity,
         "remind",
         lambda self, *args, after: remind(self, *args, after=after + timedelta(milliseconds=20)),
     )
@@ -367,7 +367,7 @@ async def test_only_the_newest_waiting_runs_keep_their_entity_in_memory(actor_sy
 
 
 async def test_runs_beyond_the_size_of_a_gate_ask_again_and_other_keys_get_in(actor_system, monkeypatch):
-    monkeypatch.setattr(gate, "SIZE_MAX", 12)
+    monkeypatch.setattr(limit_entity, "SIZE_MAX", 12)
     system = await actor_system()
     runs = [await start(system, f"a{n}", key="a") for n in range(20)] + [await start(system, "b", key="b")]
     assert await counts(system) == (1, 12)

@@ -26,7 +26,7 @@ from actorkit import (
     query,
     workflow,
 )
-from actorkit.limits import entity as gate
+from actorkit.limits import entity as limit_entity
 from actorkit.limits import read_limit
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, usage  # noqa: F401
@@ -201,7 +201,7 @@ async def compare(actor_system, total, each_key, expiry, operations):
 
 def check_model(total, each_key, expiry, operations):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(gate, "_CHECKPOINT_EVENTS", 5)
+        patch.setattr(limit_entity, "_CHECKPOINT_EVENTS", 5)
         systems = ActorSystems()
         systems.run(compare(systems, total, each_key, expiry, operations))
 

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from actorkit import ActorSystem, Cron, Debounce, Rule, Run, Schedule, workflow
-from actorkit.limits import entity as gate
+from actorkit.limits import entity as limit_entity
 from actorkit.limits import read_limit
 from actorkit.limits.entity import LimitEntity
 from actorkit.workflow.stored_state import stored_state
@@ -45,7 +45,7 @@ async def records(store):
 
 @pytest.mark.slow
 async def test_steady_work_reaches_a_steady_size(actor_system, monkeypatch):
-    monkeypatch.setattr(gate, "_CHECKPOINT_EVENTS", 100)
+    monkeypatch.setattr(limit_entity, "_CHECKPOINT_EVENTS", 100)
     monkeypatch.setattr("actorkit.persistence.housekeeping._CHECKPOINT_EVENTS", 24)
     declare(Rule(at_once=1), Rule(per_second=1))
     system = await actor_system(schedules={"steady": Cron("0 */3 * * *").runs(steady_tick)})
@@ -97,8 +97,8 @@ async def test_holders_and_waiters_outlast_the_removal_of_their_records(journal,
             while await read_limit(journal, NAME) is None or await counts(system) != expected:
                 await asyncio.sleep(0.02)
 
-    monkeypatch.setattr(gate, "_CHECKPOINT_EVENTS", 10)
-    monkeypatch.setattr(gate, "_LOADED_AT_ONCE", 2)
+    monkeypatch.setattr(limit_entity, "_CHECKPOINT_EVENTS", 10)
+    monkeypatch.setattr(limit_entity, "_LOADED_AT_ONCE", 2)
     declare(None, Rule(at_once=1))
     clock = MovableClock()
     async with ActorSystem(journal, shards=2, clock=clock) as system:

@@ -16,7 +16,7 @@ import msgspec
 
 from actorkit import Event, PersistentActor, Rejected, Run, State, applies, command, step, workflow
 from actorkit.journal.protocols import Recorded
-from actorkit.workflow.entity import Began, Ended, NotUndone, RunHeld
+from actorkit.workflow.events import Began, Ended, NotCompensated, RunHeld
 
 __all__ = ["Plan", "Purse", "check_purses", "drawn", "encoded", "play"]
 
@@ -109,7 +109,7 @@ class Within(msgspec.Struct, tag=True, frozen=True):
 Plan: TypeAlias = Take | Ask | Sleep | InOrder | AtOnce | First | Within
 
 _DEPTH = 3
-_LASTING = (Began.event_name, RunHeld.event_name, NotUndone.event_name, Ended.event_name)
+_LASTING = (Began.event_name, RunHeld.event_name, NotCompensated.event_name, Ended.event_name)
 
 _codec = msgspec.json.Decoder(Plan)
 
@@ -227,7 +227,7 @@ def check_purses(streams: Mapping[str, Sequence[Recorded]]) -> Iterator[str]:
                 yield f"{name} has not ended: {'it never began' if last is None else repr(last.payload)}"
                 continue
             ended = msgspec.msgpack.decode(last.payload, type=Ended)
-            says = {} if ended.refusal else msgspec.msgpack.decode(ended.result)
+            says = {} if ended.rejection else msgspec.msgpack.decode(ended.result)
             has = {label: cents[label] for label in taken if label.rpartition("/")[0] == run and not given_back[label]}
             if says != has:
                 yield f"{name} says that it has {says}, and has {has}"

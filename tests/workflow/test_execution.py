@@ -29,7 +29,7 @@ class Place(NamedTuple):
     ending: str
 
 
-class Told:
+class Observed:
     """A body that is told one thing after the other."""
 
     def __init__(self, plan: Plan) -> None:
@@ -38,24 +38,24 @@ class Told:
         self.execution.run(play.body(Run(self.execution, "r", 1, 7), arguments))
         self.places = [self._place()]
 
-    def tell(self, outcome: StepOutcome) -> None:
-        self.execution.tell(outcome)
+    def deliver(self, outcome: StepOutcome) -> None:
+        self.execution.deliver(outcome)
         self.places.append(self._place())
 
     def _place(self) -> Place:
         execution = self.execution
         ending = execution.ending
         return Place(
-            [(step.key, step.digest, step.rests_on) for step in execution.asked()],
+            [(step.key, step.digest, step.depends_on) for step in execution.asked()],
             [step.key for step in execution.open.values()],
             execution.loop.next_timer_us,
             repr(ending.value if isinstance(ending, Returned) else ending),
         )
 
 
-def next_outcome(told: Told, random: Random, now_us: int) -> StepOutcome | None:
+def next_outcome(observed: Observed, random: Random, now_us: int) -> StepOutcome | None:
     """Any of those that may come next."""
-    execution = told.execution
+    execution = observed.execution
     steps = list(execution.open.values())
     timer_us = execution.loop.next_timer_us
     if timer_us is not None and (not steps or random.random() < 0.2):
@@ -77,15 +77,15 @@ def next_outcome(told: Told, random: Random, now_us: int) -> StepOutcome | None:
 @given(st.integers(0, 1 << 32), st.integers(0, 1 << 32))
 def test_a_body_that_is_told_the_same_comes_to_the_same_place_each_time(shape: int, order: int) -> None:
     plan, random = drawn(Random(shape)), Random(order)
-    first, outcomes, now_us = Told(plan), list[StepOutcome](), BEGAN_US
+    first, outcomes, now_us = Observed(plan), list[StepOutcome](), BEGAN_US
     while first.execution.ending is None:
         now_us += random.randrange(5_000)
         outcome = next_outcome(first, random, now_us)
         assert outcome is not None, "it waits for nothing"
         assert len(outcomes) < OUTCOMES_MAX
         outcomes.append(outcome)
-        first.tell(outcome)
-    again = Told(plan)
+        first.deliver(outcome)
+    again = Observed(plan)
     for outcome in outcomes:
-        again.tell(outcome)
+        again.deliver(outcome)
     assert again.places == first.places

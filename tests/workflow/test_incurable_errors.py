@@ -26,6 +26,8 @@ from actorkit import (
 )
 from actorkit.errors import InvalidId, SubjectErased, ValueTooLarge, VaultError
 from actorkit.ids import PersistenceId
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from tests.workflow.kit import act, effects, no_effects, reaches, take_back
 
 __all__ = ["no_effects"]
@@ -95,7 +97,7 @@ async def test_the_run_is_held_after_one_attempt_and_goes_on_when_retried(actor_
     assert "wrong#1" in status.why
     assert text in status.why
     effects.append("fixed")
-    await system.runner.tell(PersistenceId("incurable-any", "r"), "go_on")
+    await run_call(system.region, PersistenceId("incurable-any", "r"), RunEntity.resume)
     await run.result()
     assert effects == ["first", how, "fixed", how]
 

@@ -10,8 +10,8 @@ import pytest
 from actorkit import Event, PersistentActor, Run, RunCancelled, State, SystemSettings, applies, command, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.tiers import slow_after
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings
@@ -75,7 +75,7 @@ async def deadly(simulated_cluster, nodes=1, *, stalls=False):
 
 
 async def retry(cluster, name):
-    await Call(cluster.client("operator"), PersistenceId("killer-job", name), HANDLERS["go_on"], ())
+    await run_call(cluster.client("operator"), PersistenceId("killer-job", name), RunEntity.resume)
 
 
 async def settled(cluster, name):

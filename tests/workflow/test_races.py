@@ -50,9 +50,9 @@ def replayed() -> list[str]:
         now_us += 2_000_000
         for number in (first + 1, first, first + 2):
             step = steps[number]
-            execution.tell(StepOutcome(step.name, number, step.digest, now_us, step.reply.encode(number)))
+            execution.deliver(StepOutcome(step.name, number, step.digest, now_us, step.reply.encode(number)))
         now_us += 1_000_000
-        execution.tell(StepOutcome(TIME, 0, b"", now_us))
+        execution.deliver(StepOutcome(TIME, 0, b"", now_us))
     assert isinstance(execution.ending, Returned)
     seen: list[str] = execution.ending.value
     return seen

@@ -10,6 +10,8 @@ import pytest
 
 from actorkit import Rejected, Run, RunCancelled, step, step_key, workflow
 from actorkit.ids import PersistenceId
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, settings, slow, take_back
 
 __all__ = ["no_effects"]
@@ -191,13 +193,15 @@ async def long(run: Run) -> None:
         await run.do(act(str(number)), undo=take_back)
 
 
-@pytest.mark.parametrize(("command", "phase", "count"), [("go_on", "done", 15), ("cancel", "refused", 24)])
+@pytest.mark.parametrize(
+    ("command", "phase", "count"), [(RunEntity.resume, "done", 15), (RunEntity.cancel, "refused", 24)]
+)
 async def test_a_run_that_is_held_for_its_length_can_be_continued_or_cancelled(actor_system, command, phase, count):
     system = await actor_system(settings=settings(outcomes_max=10))
     run = system.get(long, "r")
     await run.start()
     assert "too long" in (await reaches(run, "held")).why
-    await system.runner.tell(PersistenceId("replay-long", "r"), command)
+    await run_call(system.region, PersistenceId("replay-long", "r"), command)
     await reaches(run, phase)
     assert len(effects) == count
 

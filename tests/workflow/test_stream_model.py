@@ -120,8 +120,8 @@ async def play(systems, program, events, rewinds, commit_s, away):
         await asyncio.sleep(after_s)
         if event == "replay":
             # As after a failed commit: the unstored parts are lost, and the readers stay connected.
-            if (drive := system.runner.live_run("model-show/r")) is not None:
-                drive.start_over()
+            if (coordinator := system.runner.live_run("model-show/r")) is not None:
+                coordinator.start_over()
             return
         for task in reading:
             task.cancel()

@@ -13,6 +13,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
 from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from tests.persistence.kit import start, turns
 from tests.support.waiting import spin_until
 
@@ -114,7 +116,7 @@ async def test_a_run_that_is_woken_while_it_leaves_memory_is_taken_up(
     await hold_appends(system, journal)
     front.set_result(None)
     await turns()
-    woken = system.runner.tell(PersistenceId("wake-ups-broken", "r"), "go_on")
+    woken = system.region.begin(run_call(system.region, PersistenceId("wake-ups-broken", "r"), RunEntity.resume))
     await journal.release_hung()
     await woken
     await turns()

@@ -130,7 +130,11 @@ SWITCHES = [
     Switch(
         "again outlives replace",
         Scenario(Program(Call(), Sleep(3), again=1), (Replace(1, program(Step())),)),
-        edited(RunEntity.advance.function, "to.again is not None and state.next is None", "to.again is not None"),
+        edited(
+            RunEntity.advance.function,
+            "progress.again is not None and state.next is None",
+            "progress.again is not None",
+        ),
     ),
     Switch(
         "result after replace is that of the old run",
@@ -155,7 +159,7 @@ SWITCHES = [
     Switch(
         "an abandoned step is not compensated",
         Scenario(program(_timed_out_step)),
-        edited(Compensation.call, "if step.surely_refused or", "if outcome.refusal or"),
+        edited(Compensation.call, "if step.surely_rejected or", "if outcome.rejection or"),
     ),
     Switch(
         "an abandoned step stops although its compensation needs its result",
@@ -175,7 +179,7 @@ SWITCHES = [
     Switch(
         "a waiting parent takes the place of its child",
         Scenario(program(Child(program(Child(program(Step()))))), linger_s=250.0, runs_max=2),
-        replaced(RunHost, "_is_full", property(lambda runner: len(runner._drives) >= runner.settings.runs_max)),
+        replaced(RunHost, "_is_full", property(lambda runner: len(runner._coordinators) >= runner.settings.runs_max)),
     ),
     Switch(
         "as_completed starts its coroutines in any order",
@@ -217,6 +221,6 @@ RACE_SWITCHES = [
     Switch(
         "a signal reaches the function only when it is durable",
         Scenario(Program(Call(), finale=True), race=Race(Signal(0), -1)),
-        edited(RunCoordinator.hear, "    self._is_woken = True\n", "    if self.is_live:\n        return\n"),
+        edited(RunCoordinator.receive_signal, "    self._is_woken = True\n", "    if self.is_live:\n        return\n"),
     ),
 ]

@@ -19,16 +19,17 @@ import msgspec
 
 from actorkit.errors import CallError, JournalError, Rejected
 from actorkit.ids import PersistenceId
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Journal
-from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.entity import HANDLERS, HistorySummary
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.parts import Cursor, Cut, Part, Position, Tail, decode_part
 from actorkit.workflow.stored_parts import PAGE_MAX_BYTES, stored_page
 
-__all__ = ["Listening"]
+__all__ = ["PartStreamer"]
 
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
@@ -38,25 +39,25 @@ _NO_RUN: Final = "none"
 """The life of a run that has not started, or that retention has removed."""
 
 
-class PartsAsked(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
+class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
     """Asks the owner of a run's shard for the run's parts from this offset on."""
 
     number: int
     stream: str
     offset: int
-    life: str
+    revision: str
     channel: str = ""
     confirmed: int = -1
     """The offset from which the listener's parts may have been replaced in another life; -1: unknown."""
 
 
-class PartsTold(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
-    """The reply to ``PartsAsked``. It may have no new parts."""
+class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
+    """The reply to ``PartsRequest``. It may have no new parts."""
 
     number: int
     first: int
     parts: tuple[bytes, ...]
-    life: str
+    revision: str
     ended: bool = False
     channel: str = ""
     stored: int = -1
@@ -71,7 +72,7 @@ class ActiveRuns(Protocol):
         ...
 
 
-class Listening:
+class PartStreamer:
     """Reads the parts of runs, and serves them to other nodes."""
 
     def __init__(self, region: Region, journal: Journal, remoting: Remoting) -> None:
@@ -81,11 +82,11 @@ class Listening:
         self._loop = asyncio.get_running_loop()
         self.source: ActiveRuns
         self._number = 0
-        self._asked: dict[int, asyncio.Future[PartsTold]] = {}
+        self._pending: dict[int, asyncio.Future[PartsReply]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], str]] = {}
         """The answers that wait for new parts, each with its channel, by stream."""
-        remoting.register(PartsAsked, self._is_asked)
-        remoting.register(PartsTold, self._is_told)
+        remoting.register(PartsRequest, self._on_request)
+        remoting.register(PartsReply, self._on_reply)
 
     async def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
         """Yields the parts of a channel from that position on until the run has ended. Waits for the run to start.
@@ -93,94 +94,101 @@ class Listening:
         Only a part can make the reader drop others. So if parts are withdrawn and no new ones come, the last remaining
         part is delivered again, or a placeholder if there is none. Raises ``Rejected`` if the run is removed meanwhile.
         """
-        stream, cursor, life, held = str(pid), Cursor(start.offset, start.confirmed), start.life, start.offset
+        stream, cursor, revision, delivered = (
+            str(pid),
+            Cursor(start.offset, start.confirmed),
+            start.revision,
+            start.offset,
+        )
         empty: str | bytes = ""
         repeats = False
         while True:
-            asked = cursor.offset
-            told, first, parts = await self._next(stream, channel, cursor, life)
-            if told.life == _NO_RUN and life not in ("", _NO_RUN):
+            requested = cursor.offset
+            reply, first, parts = await self._next(stream, channel, cursor, revision)
+            if reply.revision == _NO_RUN and revision not in ("", _NO_RUN):
                 raise Rejected(f"The rest of the parts of run {pid} cannot be read, because the run has been removed.")
-            if not life and (told.ended or told.life == _NO_RUN):
+            if not revision and (reply.ended or reply.revision == _NO_RUN):
                 # A bare offset beyond the end does not prove that the reader has any parts.
-                held = 0
-            life = told.life
+                delivered = 0
+            revision = reply.revision
             for offset, data in enumerate(parts, first):
-                held = offset + 1
-                part = _part(offset, decode_part(data), Position(held, min(cursor.confirmed, held), life))
+                delivered = offset + 1
+                part = _part(offset, decode_part(data), Position(delivered, min(cursor.confirmed, delivered), revision))
                 empty = b"" if isinstance(part.value, bytes) else ""
                 yield part
             end = first + len(parts)
-            is_quiet, is_removed = not told.parts and told.first == asked, repeats and told.first > asked
+            is_quiet, is_removed = not reply.parts and reply.first == requested, repeats and reply.first > requested
             repeats = False
-            if held > end and (told.ended or is_quiet or is_removed):
+            if delivered > end and (reply.ended or is_quiet or is_removed):
                 if end and not is_removed:
                     cursor.step_back()
                     repeats = True
                     continue
-                held, part = end, _part(end, empty, Position(end, min(cursor.confirmed, end), life))
+                delivered, part = end, _part(end, empty, Position(end, min(cursor.confirmed, end), revision))
                 part.is_placeholder = True
                 yield part
-            if told.ended:
+            if reply.ended:
                 return
 
     async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
         """Yields encoded parts until the run has ended, each page with the number of earlier parts that remain."""
-        cursor, life, held, skipped = Cursor(offset), "", 0, 0
+        cursor, revision, delivered, skipped = Cursor(offset), "", 0, 0
         while True:
-            told, first, parts = await self._next(str(pid), channel, cursor, life)
+            reply, first, parts = await self._next(str(pid), channel, cursor, revision)
             # Retention may have removed parts.
-            life, skipped = told.life, min(max(skipped, first - held), first)
-            held = first - skipped + len(parts)
+            revision, skipped = reply.revision, min(max(skipped, first - delivered), first)
+            delivered = first - skipped + len(parts)
             yield first - skipped, parts
-            if told.ended:
+            if reply.ended:
                 return
 
     async def _next(
-        self, stream: str, channel: str, cursor: Cursor, life: str
-    ) -> tuple[PartsTold, int, Sequence[bytes]]:
+        self, stream: str, channel: str, cursor: Cursor, revision: str
+    ) -> tuple[PartsReply, int, Sequence[bytes]]:
         """Waits for the next answer. Returns it with an offset and the parts that replace everything from there on."""
         while True:
             self._number += 1
-            told = await self._ask(PartsAsked(self._number, stream, cursor.offset, life, channel, cursor.confirmed))
+            reply = await self._ask(
+                PartsRequest(self._number, stream, cursor.offset, revision, channel, cursor.confirmed)
+            )
             # A node of release 0.1.1 knows no channels, and answers for the unnamed one.
-            if told is not None and told.channel == channel:
-                stored = told.first + len(told.parts) if told.stored < 0 else told.stored
-                return told, *cursor.advance(told.first, told.parts, stored)
+            if reply is not None and reply.channel == channel:
+                stored = reply.first + len(reply.parts) if reply.stored < 0 else reply.stored
+                return reply, *cursor.advance(reply.first, reply.parts, stored)
             await asyncio.sleep(_AGAIN_S)
 
-    async def _ask(self, asked: PartsAsked) -> PartsTold | None:
-        shard, number = self._region.shard_of(asked.stream), asked.number
+    async def _ask(self, request: PartsRequest) -> PartsReply | None:
+        shard, number = self._region.shard_of(request.stream), request.number
         if shard.direct:
-            return await self._answer(asked)
+            return await self._answer(request)
         owner = self._region.routing.owner(shard)
         if owner is None:
             return None
-        future = self._asked[number] = self._loop.create_future()
+        future = self._pending[number] = self._loop.create_future()
         try:
-            if not self._remoting.send(owner, asked):
+            if not self._remoting.send(owner, request):
                 return None
             async with asyncio.timeout(_WAIT_S + 1):
-                told: PartsTold = await future
-            return told
+                reply: PartsReply = await future
+            return reply
         except TimeoutError:
             return None
         finally:
-            del self._asked[number]
+            del self._pending[number]
 
-    def _is_told(self, _: Peer, told: PartsTold) -> None:
-        future = self._asked.get(told.number)
+    def _on_reply(self, _: Peer, reply: PartsReply) -> None:
+        future = self._pending.get(reply.number)
         if future is not None and not future.done():
-            future.set_result(told)
+            future.set_result(reply)
 
-    def _is_asked(self, peer: Peer, asked: PartsAsked) -> None:
+    def _on_request(self, peer: Peer, request: PartsRequest) -> None:
         if len(self._listeners) < _LISTENERS_MAX:
-            self._region.begin_task(self._reply(peer.address, asked), "actorkit.parts")
+            self._region.begin_task(self._reply(peer.address, request), "actorkit.parts")
 
-    async def _reply(self, address: str, asked: PartsAsked) -> None:
-        told = await self._answer(asked)
-        if told is not None:
-            self._remoting.send(address, told)
+    async def _reply(self, address: str, request: PartsRequest) -> None:
+        reply = await self._answer(request)
+        if reply is not None:
+            self._remoting.send(address, reply)
 
     def changed(self, stream: str, channel: str | None = None) -> None:
         """Wakes the listeners of a channel that has changed, or of all channels of a run."""
@@ -188,17 +196,17 @@ class Listening:
             if channel in (None, listens_to) and not future.done():
                 future.set_result(None)
 
-    async def _answer(self, asked: PartsAsked) -> PartsTold | None:
+    async def _answer(self, request: PartsRequest) -> PartsReply | None:
         """Returns the parts, as soon as there are any, or after a while; ``None``: that cannot be told now."""
         until_s = self._loop.time() + _WAIT_S
         while True:
             something_new = self._loop.create_future()
-            listeners = self._listeners.setdefault(asked.stream, {})
-            listeners[something_new] = asked.channel
+            listeners = self._listeners.setdefault(request.stream, {})
+            listeners[something_new] = request.channel
             try:
-                told = await self._look(asked)
-                if told.parts or told.ended or told.first < asked.offset or self._loop.time() >= until_s:
-                    return told
+                reply = await self._read(request)
+                if reply.parts or reply.ended or reply.first < request.offset or self._loop.time() >= until_s:
+                    return reply
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(until_s):
                         await something_new
@@ -206,57 +214,56 @@ class Listening:
                 return None
             finally:
                 del listeners[something_new]
-                if not listeners and self._listeners.get(asked.stream) is listeners:
-                    del self._listeners[asked.stream]
+                if not listeners and self._listeners.get(request.stream) is listeners:
+                    del self._listeners[request.stream]
 
-    async def _look(self, asked: PartsAsked) -> PartsTold:
-        stream, channel = asked.stream, asked.channel
-        call: Call[HistorySummary] = Call(self._region, PersistenceId.parse(stream), HANDLERS["situation"], ())
-        situation = await call
-        published = situation.channels.get(channel, (0, 0))[0] if channel else situation.published
-        cuts = [cut for cut in situation.cuts if cut.channel == channel]
-        has_ended = bool(situation.began_at) and situation.is_over
+    async def _read(self, request: PartsRequest) -> PartsReply:
+        stream, channel = request.stream, request.channel
+        summary = await run_call(self._region, PersistenceId.parse(stream), RunEntity.summary)
+        published = summary.channels.get(channel, (0, 0))[0] if channel else summary.published
+        cuts = [cut for cut in summary.cuts if cut.channel == channel]
+        has_ended = bool(summary.began_at) and summary.is_over
         tail = None if has_ended else self.source.tail(stream, channel)
-        era = _era(self.journal, situation.removals)
-        life, offset = _life(cuts, tail, era) if situation.began_at else _NO_RUN, asked.offset
-        if situation.began_at and _is_of_another_era(asked.life, era):
+        era = _era(self.journal, summary.removals)
+        revision, offset = _revision(cuts, tail, era) if summary.began_at else _NO_RUN, request.offset
+        if summary.began_at and _is_of_another_era(request.revision, era):
             offset = 0
-        if asked.life != life or tail is None:
+        if request.revision != revision or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another drive.
-            offset = min(offset, published, offset if asked.confirmed < 0 else asked.confirmed)
-            offset = min([offset, *(cut.offset for cut in _cuts_since(asked.life, cuts))])
+            offset = min(offset, published, offset if request.confirmed < 0 else request.confirmed)
+            offset = min([offset, *(cut.offset for cut in _cuts_since(request.revision, cuts))])
         parts: list[bytes] = []
         if offset < published:
-            offset, parts = await stored_page(self.journal, stream, channel, offset, situation.version, cuts)
+            offset, parts = await stored_page(self.journal, stream, channel, offset, summary.version, cuts)
             # Retention may have removed them all.
             offset = offset if parts else published
         # The parts from ``published`` to ``tail.first`` are on their way to the journal. Their commit wakes the reader.
-        if tail is not None and offset + len(parts) >= tail.first and _life(cuts, tail, era) == life:
+        if tail is not None and offset + len(parts) >= tail.first and _revision(cuts, tail, era) == revision:
             parts += _page(tail.parts, offset + len(parts) - tail.first)
         ended = has_ended and offset + len(parts) >= published
-        return PartsTold(asked.number, offset, tuple(parts), life, ended, channel, published)
+        return PartsReply(request.number, offset, tuple(parts), revision, ended, channel, published)
 
 
-def _life(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
-    life = f"{cuts[-1].at if cuts else 0}_{'' if tail is None else tail.life}"
-    return f"{life}_{era}" if era else life
+def _revision(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
+    revision = f"{cuts[-1].at if cuts else 0}_{'' if tail is None else tail.revision}"
+    return f"{revision}_{era}" if era else revision
 
 
 def _era(journal: Journal, removals: int) -> str:
     """Changes when the journal may have lost commits, or the id has a new run. Empty until then."""
     # The first copy of a journal raises its generation, but loses nothing.
-    losses = journal.generation - 1 - bool(getattr(journal, "identity", 0))
+    losses = journal.generation - 1 - bool(parts_of(journal).identity)
     return f"{losses}.{removals}" if losses or removals else ""
 
 
-def _is_of_another_era(life: str, era: str) -> bool:
-    _, found, rest = life.partition("_")
+def _is_of_another_era(revision: str, era: str) -> bool:
+    _, found, rest = revision.partition("_")
     return bool(found) and rest.partition("_")[2] != era
 
 
-def _cuts_since(life: str, cuts: Sequence[Cut]) -> list[Cut]:
+def _cuts_since(revision: str, cuts: Sequence[Cut]) -> list[Cut]:
     """The cuts that are newer than a life. A new reader, or one that an earlier release has served, has missed none."""
-    at, found, _ = life.partition("_")
+    at, found, _ = revision.partition("_")
     return [cut for cut in cuts if cut.at > int(at)] if found and at.isdecimal() else []
 
 

@@ -22,14 +22,14 @@ from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import Follower
-from actorkit.workflow.listening import Listening
+from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.rewinding import rewind
 
-__all__ = ["Ends"]
+__all__ = ["EndWatcher"]
 
-_ENDING: Final = HANDLERS["ending"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000
@@ -47,7 +47,7 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
 
     stream: str
     result: bytes
-    refusal: bytes
+    rejection: bytes
 
 
 class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
@@ -61,7 +61,7 @@ class SupersededRunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
     stream: str
     result: bytes
-    refusal: bytes
+    rejection: bytes
 
 
 class _Waiter:
@@ -80,25 +80,26 @@ class _Waiter:
             self.woken.set_result(None)
 
 
-class Ends(Follower):
+class EndWatcher(Follower):
     """Waits for runs on behalf of code outside of workflows."""
 
-    def __init__(self, region: Region, remoting: Remoting, listening: Listening) -> None:
+    def __init__(self, region: Region, remoting: Remoting, streamer: PartStreamer) -> None:
         self._region = region
         self._remoting = remoting
-        self.listen = listening.listen
-        self.pages = listening.pages
-        self._journal = listening.journal
+        self.listen = streamer.listen
+        self.pages = streamer.pages
+        self._journal = streamer.journal
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers that wait here, by stream."""
         self._followed: dict[str, dict[str, int]] = {}
         """The addresses of nodes with waiting callers, each with its protocol version, by stream."""
-        remoting.register(RunFollowed, self._is_followed)
-        remoting.register(RunEnded, lambda _, told: self._told(told.stream, told.result, told.refusal))
-        remoting.register(RunSuperseded, lambda _, told: self._mark(told.stream))
+        remoting.register(RunFollowed, self._on_followed)
+        remoting.register(RunEnded, lambda _, message: self._deliver(message.stream, message.result, message.rejection))
+        remoting.register(RunSuperseded, lambda _, message: self._mark(message.stream))
         remoting.register(
-            SupersededRunEnded, lambda _, told: self._told(told.stream, told.result, told.refusal, is_replaced=True)
+            SupersededRunEnded,
+            lambda _, message: self._deliver(message.stream, message.result, message.rejection, is_replaced=True),
         )
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
@@ -136,7 +137,7 @@ class Ends(Follower):
 
     def ask(self, pid: PersistenceId) -> asyncio.Future[tuple[bytes, bytes] | None]:
         """Asks once for the end of a run; ``None``: it has not ended."""
-        return self._region.begin(Call(self._region, pid, _ENDING, ()))
+        return self._region.begin(run_call(self._region, pid, RunEntity.ending))
 
     async def _wait(self, stream: str, waiter: _Waiter, within_s: float) -> None:
         """Waits until this node is told, or the time is up."""
@@ -152,18 +153,18 @@ class Ends(Follower):
     def superseded(self, stream: str) -> None:
         """Notifies a run's waiters that its replacement was stored here."""
         self._mark(stream)
-        self._tell_of_replacement(stream, RunSuperseded(stream))
+        self._notify_of_replacement(stream, RunSuperseded(stream))
 
-    def ended(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
+    def ended(self, stream: str, result: bytes, rejection: bytes, *, is_replaced: bool = False) -> None:
         """Notifies a run's waiters that its end was stored here. ``is_replaced``: another run has begun."""
-        self._told(stream, result, refusal, is_replaced=is_replaced)
+        self._deliver(stream, result, rejection, is_replaced=is_replaced)
         if is_replaced:
-            self._tell_of_replacement(stream, SupersededRunEnded(stream, result, refusal))
+            self._notify_of_replacement(stream, SupersededRunEnded(stream, result, rejection))
             return
         for address in self._followed.pop(stream, ()):
-            self._remoting.send(address, RunEnded(stream, result, refusal))
+            self._remoting.send(address, RunEnded(stream, result, rejection))
 
-    def _tell_of_replacement(self, stream: str, message: RunSuperseded | SupersededRunEnded) -> None:
+    def _notify_of_replacement(self, stream: str, message: RunSuperseded | SupersededRunEnded) -> None:
         """Callers on nodes of protocol version 1 are not told, and wait for the replacement."""
         for address, version in self._followed.get(stream, {}).items():
             if version > 1:
@@ -173,21 +174,21 @@ class Ends(Follower):
         for waiter in self._waiting.get(stream, ()):
             waiter.is_superseded = not waiter.through_replacement
 
-    def _told(self, stream: str, result: bytes, refusal: bytes, *, is_replaced: bool = False) -> None:
+    def _deliver(self, stream: str, result: bytes, rejection: bytes, *, is_replaced: bool = False) -> None:
         for waiter in self._waiting.get(stream, ()):
             if waiter.ending is None and (waiter.is_superseded or not is_replaced):
-                waiter.ending = result, refusal
+                waiter.ending = result, rejection
                 waiter.wake()
 
-    def _is_followed(self, peer: Peer, message: RunFollowed) -> None:
+    def _on_followed(self, peer: Peer, message: RunFollowed) -> None:
         stream = message.stream
         if not self._region.shard_of(stream).direct:
             return
         if len(self._followed) < _FOLLOWED_MAX:
             self._followed.setdefault(stream, {})[peer.address] = peer.version
         # It may have ended before.
-        self.ask(PersistenceId.parse(stream)).add_done_callback(partial(self._asked, stream))
+        self.ask(PersistenceId.parse(stream)).add_done_callback(partial(self._on_answer, stream))
 
-    def _asked(self, stream: str, answer: asyncio.Future[tuple[bytes, bytes] | None]) -> None:
+    def _on_answer(self, stream: str, answer: asyncio.Future[tuple[bytes, bytes] | None]) -> None:
         if not answer.cancelled() and answer.exception() is None and (ending := answer.result()) is not None:
             self.ended(stream, *ending)

@@ -1,0 +1,62 @@
+"""``Beginning``: the version and the arguments that start a run, and how a repeated start is recognized. Pure.
+
+Another release of the user's program may have sent or stored the same ``start`` or ``replace``. That release may have
+had another version of the workflow, other defaults, or fewer parameters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import product
+
+import msgspec
+
+from actorkit.serialization.signatures import Signature
+
+__all__ = ["Beginning", "earlier_beginnings", "has_digest"]
+
+_VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
+"""How far a workflow's version may have changed since a call of it was stored."""
+
+
+class Beginning(msgspec.Struct, frozen=True):
+    """The version and the arguments that a run begins with."""
+
+    version: int
+    arguments: bytes
+    digest: bytes
+
+
+def has_digest(signature: Signature, beginning: Beginning, stored: bytes) -> bool:
+    """Return whether ``stored`` is the digest of the arguments in ``beginning``, under current or earlier defaults."""
+    return stored == beginning.digest or stored in _earlier_digests(signature, beginning)
+
+
+def earlier_beginnings(signature: Signature, beginning: Beginning) -> Iterator[Beginning]:
+    """Yield each ``Beginning`` that the same call may have had in another release."""
+    own = beginning.version
+    versions = dict.fromkeys([*range(own, max(own - _VERSIONS_BELOW, 0), -1), 1, *range(own, own + _VERSIONS_ABOVE)])
+    digests = [beginning.digest, *_earlier_digests(signature, beginning)]
+    for each in product(versions, _shorter_arguments(signature, beginning), digests):
+        yield Beginning(*each)
+
+
+def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[bytes]:
+    try:
+        return signature.earlier_digests(signature.decode(beginning.arguments))
+    except TypeError:  # the arguments are those of another version of the workflow
+        return ()
+
+
+def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[bytes]:
+    """The arguments, and then the same without more and more of the last ones, while those have their defaults."""
+    yield beginning.arguments
+    with suppress(TypeError, msgspec.MsgspecError):
+        members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])
+        while members:
+            members.popitem()
+            arguments = msgspec.msgpack.encode(members)
+            if signature.digest(signature.decode(arguments)) != beginning.digest:
+                return
+            yield arguments

@@ -1,0 +1,50 @@
+"""The two links between a run's entity and its node: the services that it uses, and its row in the table of runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from actorkit.journal.protocols import Append, RunNote, Store
+from actorkit.journal.removed_ids import removal_counts
+from actorkit.logs import get_logger
+from actorkit.persistence.attachments import Attachment
+
+__all__ = ["RunEnvironment", "RunRow"]
+
+_NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
+_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement IdPageStore."
+_log = get_logger("actorkit.persistence")
+
+
+class RunRow(Attachment, frozen=True):
+    """The run's new row in the table of runs, which is committed with the command's events."""
+
+    note: RunNote
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, run=self.note)
+
+
+@dataclass(slots=True)
+class RunEnvironment:
+    """The services that the entities of runs need from their node. The node gives it to ``Region.provide``."""
+
+    live_run: Callable[[str], object]
+    """Returns the execution of the run with this stream, or ``None`` if the run is not being executed here."""
+    run_version: Callable[[str, int, int], int]
+    """Returns the version for a new run, given the workflow's name, its version here and the caller's version."""
+    has_old_owners: Callable[[], bool]
+    """Returns True if a node of 0.2.0 or earlier may take over a run."""
+    _has_warned: bool = False
+
+    async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:
+        """Return how often retention has removed each of these runs, or ``None`` if the journal keeps no counts."""
+        counts = await removal_counts(store, streams)
+        if counts is None and not self._has_warned:
+            self._has_warned = True
+            _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
+        return [None] * len(streams) if counts is None else counts

@@ -1,0 +1,16 @@
+"""The version of the rules by which actorkit replays a workflow function. Each run keeps the rules that it began with."""
+
+from typing import Final
+
+__all__ = ["RULES"]
+
+RULES: Final = 3
+"""The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
+
+1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
+   the function drops is closed outside of the run.
+2. An awaited child run is cancelled with its parent and compensated with its result. Async generators are closed in
+   the run. ``as_completed`` refuses coroutines that have no order.
+3. ``publish`` in the workflow function publishes, as ``Run.publish`` does. A closure that changes a variable of the
+   workflow function holds the run.
+"""
