@@ -111,8 +111,7 @@ class Clustering:
 
     def start(self, region: Region, read_model: ReadModel) -> None:
         """Joins the others, with a region that has been started and a read model that has all types."""
-        read_model.replicate(self.remoting, region)
-        read_model.replicator.is_off = self.cluster.myself.client
+        read_model.replicate(self.remoting, region, is_off=self.cluster.myself.client)
         self._read_model = read_model
         self._region = region
         self.incoming = Incoming(region, self.remoting)

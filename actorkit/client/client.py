@@ -25,7 +25,7 @@ from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
-from actorkit.sharding.following import EventEnvelope
+from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.workflow.execution import Follower
 from actorkit.workflow.parts import Part
 

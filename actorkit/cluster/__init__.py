@@ -1,10 +1,32 @@
-"""Cluster membership. Every process that opens the same journal is a member.
+"""Cluster membership and failure detection. Every process that opens the same journal is a member.
 
-Start reading at `Cluster`, which the rest of actorkit uses. `Membership` holds the protocol logic and does no I/O.
+Start reading at ``membership``, which explains the protocol.
+
+- ``membership``: the protocol logic, without I/O: joining, failure detection and exclusion.
+- ``cluster``: ``Cluster``, which sends the heartbeats, holds the node's lease and notifies the rest of the process.
+- ``member``: the record that each node publishes about itself, and the kinds of membership change.
+- ``settings``: ``ClusterSettings``.
 """
 
+from typing import TYPE_CHECKING
+
+from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
+from actorkit.cluster.retired import DEPRECATED_EVENTS, MEMBERSHIP_ADVICE
 from actorkit.cluster.settings import ClusterSettings
 
 __all__ = ["Cluster", "ClusterSettings", "Member", "Status"]
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(
+        __name__,
+        {
+            **DEPRECATED_EVENTS,
+            "Reachability": DeprecatedName("actorkit.cluster.retired:Reachability", "0.2.0", "use Member.reachable"),
+            **dict.fromkeys(
+                ("DowningLease", "JournalDowningLease", "MESSAGES", "Messenger", "Sender"),
+                RemovedName("0.1.1", MEMBERSHIP_ADVICE),
+            ),
+        },
+    )

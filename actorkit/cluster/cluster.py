@@ -1,7 +1,14 @@
-"""Cluster (a shell): announces this node in the store, and tells the rest of the process who the members are.
+"""Runs ``Membership`` against the store: sends this node's heartbeats, and reports changes of the members.
 
-As long as the store confirms it, this node may answer from memory what it owns. Once it is no member any more,
-``ShardOwner`` is told to forget what it has, and another life begins within the same process.
+Each successful heartbeat renews the node's lease, which covers all of its shards. While the lease is valid, no other
+node can own those shards, so the node may answer from memory. The lease is counted from the time *before* the heartbeat
+was sent, whereas other nodes start counting only after they have read that heartbeat. It is also shortened by
+``clock_rate_error``. So the lease always expires here before another node can declare this node failed, and no two
+clocks need to agree on the time.
+
+A node is excluded when the store does not list it any more, when it must leave to resolve a network partition, or when
+a standby has taken over the store. Its state in memory may then be out of date. So ``ShardOwner.excluded`` discards all
+shards, and the process joins again as a new incarnation.
 """
 
 from __future__ import annotations
@@ -9,44 +16,51 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
-import structlog
 
 from actorkit._util.clock import Clock, Randomness
+from actorkit._util.deprecation import RemovedAttribute
 from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.cluster.membership import Membership
+from actorkit.cluster.retired import MEMBERSHIP_ADVICE
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
-from actorkit.journal.protocols import Store
-from actorkit.remoting.remoting import Remoting
+from actorkit.journal.parts import parts_of
+from actorkit.logs import get_logger
+
+if TYPE_CHECKING:
+    from actorkit.journal.protocols import Store
+    from actorkit.remoting.remoting import Remoting
 
 __all__ = ["Cluster", "MembersChanged", "ShardOwner"]
 
 
-_log = structlog.get_logger("actorkit.cluster")
+_log = get_logger("actorkit.cluster")
 _INCARNATION_BYTES = 8
-_SAY_AGAIN_S = 60.0
-"""The interval at which it is said that this node still joins."""
-_OWN_ADDRESS = "These nodes receive each other's connections. Give each its own address, with listen= and advertise=."
-_GRAVE = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
+_LOG_INTERVAL_S = 60.0
+"""The interval between warnings that this node is still joining."""
+_SHARED_ADDRESS_HINT = (
+    "These nodes receive each other's connections. Give each its own address, with listen= and advertise=."
+)
+_WARNINGS = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
 class MembersChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
-    """The store has something new about the members."""
+    """A hint to another node that the membership has changed, so that it reads the store at once."""
 
 
 class ShardOwner(Protocol):
-    """The shards that this node owns as a member."""
+    """The callbacks through which ``Cluster`` reports the state of this node's lease to the sharding layer."""
 
     def confirmed(self) -> None:
-        """Notes that this node is still a member, and keeps its shards for another while."""
+        """Handle a successful heartbeat, which has renewed the lease on this node's shards."""
         ...
 
     def excluded(self) -> None:
-        """Gives up all shards, and discards their state in memory."""
+        """Handle the loss of membership: give up all shards, and discard their state in memory."""
         ...
 
 
@@ -80,9 +94,9 @@ class Cluster:
         self._labels = dict(labels or {})
         self._settings = settings
         self._connected: set[str] = set()
-        self._core = self._born(node)
+        self._membership = self._new_incarnation(node)
         self._departed: dict[str, None] = {}
-        """Lives that have ended, of which the store has not been told."""
+        """The ended incarnations of this node that still have to be removed from the store."""
         self._members: tuple[Member, ...] = ()
         self._owner: ShardOwner
         self._subscribers: dict[Callable[[], None], None] = {}
@@ -91,17 +105,17 @@ class Cluster:
         self._task: asyncio.Task[None] | None = None
         self._generation = store.generation
         self._leaving = False
-        self._said_why = ""
-        """The logged reason why announcing failed; empty once the store has answered."""
-        self._said_shared: dict[str, tuple[str, ...]] = {}
+        self._store_failure = ""
+        """The last logged reason why a request to the store failed; empty after a successful heartbeat."""
+        self._logged_shared: dict[str, tuple[str, ...]] = {}
         self._stopped = False
         self._valid_until_s = float("-inf")
         self.changes: Counter[MemberChange] = Counter()
-        """The number of changes of each kind, for metrics."""
-        remoting.register(MembersChanged, lambda peer, look: self.look())
+        """The number of membership changes of each kind, for metrics."""
+        remoting.register(MembersChanged, lambda peer, message: self.look())
 
-    def _born(self, node: NodeId) -> Membership:
-        self._say_joining_s = self._clock.lease_s() + self._settings.lease_s
+    def _new_incarnation(self, node: NodeId) -> Membership:
+        self._log_joining_s = self._clock.lease_s() + self._settings.lease_s
         return Membership(
             self._clock.lease_s(),
             node,
@@ -113,32 +127,32 @@ class Cluster:
             connected=self._connected,
         )
 
-    # ------------------------------------------------------------------------------------------------------- the view
+    # ------------------------------------------------------------------------------------------------------ the members
 
     @property
     def myself(self) -> Member:
-        """The record of this node."""
-        return self._core.myself
+        """This node's own member record."""
+        return self._membership.myself
 
     @property
     def members(self) -> tuple[Member, ...]:
         """A snapshot of all members, including this node, sorted by name."""
-        return self._core.members
+        return self._membership.members
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """For each other member's address, the shards that it last reported serving, with their first epochs."""
-        return self._core.owned
+        """For each other member's address, the shards that it last reported serving, each with its tenure."""
+        return self._membership.owned
 
     @property
     def up(self) -> tuple[Member, ...]:
-        """Members that may own shards, by name."""
-        return tuple(member for member in self._core.members if member.status is Status.UP and member.owns)
+        """The members that are up and may own shards, sorted by name."""
+        return tuple(member for member in self._membership.members if member.status is Status.UP and member.owns)
 
     @property
     def joining_state(self) -> str:
-        """What joining is waiting for, in words; empty once the node has joined."""
-        return self._core.joining_state
+        """The reason why this node has not finished joining, in words; empty once it has joined."""
+        return self._membership.joining_state
 
     @property
     def owner(self) -> str:
@@ -148,51 +162,51 @@ class Cluster:
     @property
     def store_failure(self) -> str:
         """The reason why the last heartbeat failed; empty if it succeeded."""
-        return self._said_why
+        return self._store_failure
 
     def valid(self) -> bool:
-        """Returns whether this node's lease is valid, so that no other node can own its shards."""
+        """Return whether this node's lease is valid, so that no other node can own its shards."""
         return self._clock.lease_s() < self._valid_until_s
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """Registers `changed`, which is called when `members` or `owned` may have changed. It must be quick and not
+        """Register `changed`, which is called when `members` or `owned` may have changed. It must be quick and not
         raise.
         """
         self._subscribers[changed] = None
 
     async def follow(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Yields the members now, and again whenever they have changed, until the cluster is stopped."""
-        told: tuple[Member, ...] = ()
+        """Yield the current members, and again whenever they change, until the cluster is stopped."""
+        yielded: tuple[Member, ...] = ()
         while not self._stopped:
-            if self._members != told:
-                told = self._members
-                yield told
+            if self._members != yielded:
+                yielded = self._members
+                yield yielded
             else:
                 self._changed.clear()
                 await self._changed.wait()
 
-    # --------------------------------------------------------------------------------------------------- its life
+    # ------------------------------------------------------------------------------------------------------- life cycle
 
     def start(self, owner: ShardOwner) -> None:
-        """Starts sending heartbeats on behalf of `owner`. Remoting must already be able to send."""
+        """Start sending heartbeats on behalf of `owner`. Remoting must already be able to send."""
         self._owner = owner
-        self._task = asyncio.get_running_loop().create_task(self._live(), name="actorkit.cluster")
+        self._task = asyncio.get_running_loop().create_task(self._keep_heartbeating(), name="actorkit.cluster")
         self._task.add_done_callback(self._ended)
 
     async def joined(self) -> None:
-        """Returns once this node is up, or leaving."""
+        """Wait until this node has finished joining: it is up, or leaving."""
         while self.joining_state:
             self._changed.clear()
             await self._changed.wait()
 
     def leave(self) -> None:
-        """Marks this node as leaving, so that placement gives it no shards. Call ``stop`` when all are handed over."""
+        """Mark this node as leaving, so that it is given no shards. Call ``stop`` when all are handed off."""
         self._leaving = True
-        self._core.leave(self._clock.lease_s())
-        self._tell()
+        self._membership.leave(self._clock.lease_s())
+        self._notify_subscribers()
 
     async def stop(self) -> None:
-        """Removes this node from the cluster. If the store does not respond in time, the node's lease expires
+        """Remove this node from the cluster. If the store does not respond in time, the node's lease expires
         instead."""
         if self._task is None:
             return
@@ -202,89 +216,91 @@ class Cluster:
         self._valid_until_s = float("-inf")
         self._departed[str(self.myself.node)] = None
         await self._depart()
-        self._say_look()
+        self._notify_peers()
         self._stopped = True
         self._changed.set()
 
     # ----------------------------------------------------------------------------------------------------- inputs
 
     def connected(self, address: str) -> None:
-        """Records that there is a connection to `address`."""
+        """Record that there is a connection to `address`."""
         self._connected.add(address)
-        self._core.connected(address)
-        self._tell()
+        self._membership.connected(address)
+        self._notify_subscribers()
 
     def lost(self, address: str) -> None:
-        """Records that the connection to `address` broke or cannot be made."""
+        """Record that the connection to `address` broke or cannot be made."""
         self._connected.discard(address)
-        self._core.lost(self._clock.lease_s(), address)
-        self._tell()
+        self._membership.lost(self._clock.lease_s(), address)
+        self._notify_subscribers()
 
     def expects(self, address: str) -> bool:
-        """Returns whether a member has this `address`. If not, it reads the store at once, to find a node that just
+        """Return whether a member has this ``address``. If none has, read the store at once: a node may just have
         joined.
 
         This keeps out a process that has opened a copy of the journal, and so knows the members and their secret.
         """
-        # A record that this release cannot read may be anybody's.
-        known = any(member.address in (address, "") for member in self._core.members)
+        # A member whose record this release cannot decode has an empty address here, and may have any address.
+        known = any(member.address in (address, "") for member in self._membership.members)
         if not known:
             self.look()
         return known
 
     def serves(self, shards: dict[int, int]) -> None:
-        """Includes the `shards` that this node serves, each with its first epoch, in its heartbeats."""
-        self._core.serves(shards)
+        """Include in this node's heartbeats the ``shards`` that it serves, each with its tenure."""
+        self._membership.serves(shards)
 
     def share(self, name: str, fact: str) -> None:
-        """Includes a `fact` under this `name` in the heartbeats of a node that owns shards. For internal use."""
+        """Publish the text ``fact`` under ``name`` in this node's heartbeats, if it owns shards. For internal use."""
         if self._owns:
-            self._core.facts[name] = fact
+            self._membership.facts[name] = fact
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """Returns what the other members that take shards have shared under this `name`. For internal use."""
-        return self._core.facts_of_owners(name)
+        """Return the facts that the other shard owners have published under ``name``. For internal use."""
+        return self._membership.facts_of_owners(name)
 
     def look(self) -> None:
-        """Reads the membership from the store at once, to notice a change or to confirm the lease."""
-        self._core.look(self._clock.lease_s())
+        """Read the membership from the store at once, to notice a change or to confirm the lease."""
+        self._membership.refresh(self._clock.lease_s())
         self._wake.set()
 
-    # ------------------------------------------------------------------------------------------------ with the store
+    # ------------------------------------------------------------------------------------------------------- heartbeats
 
-    async def _live(self) -> None:
+    async def _keep_heartbeating(self) -> None:
         while True:
             await self._wait()
             await self._depart()
-            core, asked_s = self._core, self._clock.lease_s()
-            announcement = core.announcement(asked_s)
+            membership, sent_s = self._membership, self._clock.lease_s()
+            heartbeat = membership.heartbeat(sent_s)
             try:
                 async with asyncio.timeout(self._settings.announce_s):
-                    present = await self._store.announce(
-                        announcement.member, announcement.record, joins=announcement.joins, gone=announcement.gone
+                    present = await parts_of(self._store).members.heartbeat(
+                        heartbeat.member, heartbeat.record, joins=heartbeat.joins, gone=heartbeat.gone
                     )
             except (JournalError, TimeoutError) as error:
                 self._failed("cluster.not_announced", error)
                 continue
-            self._said_why = ""
-            core.answered(self._clock.lease_s(), present)
-            self._say_shared()
+            self._store_failure = ""
+            membership.answered(self._clock.lease_s(), present)
+            self._log_shared_addresses()
             if self._generation != self._store.generation:
                 self._generation = self._store.generation
-                core.over = "a standby has taken over the store, and may lack commits that this node has seen"
-            if core.over is None:
-                self._valid_until_s = asked_s + self._settings.lease_s * (1 - self._settings.clock_rate_error)
+                membership.exclusion_reason = (
+                    "a standby has taken over the store, and may lack commits that this node has seen"
+                )
+            if membership.exclusion_reason is None:
+                self._valid_until_s = sent_s + self._settings.lease_s * (1 - self._settings.clock_rate_error)
                 self._owner.confirmed()
             else:
-                self._begin_anew(core.over)
-            self._tell()
-            self._say_joining()
-            if announcement.is_news:
-                self._say_look()
+                self._rejoin(membership.exclusion_reason)
+            self._notify_subscribers()
+            self._log_joining()
+            if heartbeat.is_news:
+                self._notify_peers()
             self._connect()
 
     async def _wait(self) -> None:
-        while (delay_s := self._core.wake_s - self._clock.lease_s()) > 0:
+        while (delay_s := self._membership.wake_s - self._clock.lease_s()) > 0:
             self._wake.clear()
             try:
                 async with asyncio.timeout(delay_s):
@@ -292,29 +308,29 @@ class Cluster:
             except TimeoutError:
                 return
 
-    def _say_joining(self) -> None:
-        """Logs now and then why joining takes long."""
-        if (why := self.joining_state) and self._clock.lease_s() >= self._say_joining_s:
-            self._say_joining_s += _SAY_AGAIN_S
+    def _log_joining(self) -> None:
+        """Log the reason why this node is still joining, at most once a minute."""
+        if (why := self.joining_state) and self._clock.lease_s() >= self._log_joining_s:
+            self._log_joining_s += _LOG_INTERVAL_S
             _log.warning("cluster.still_joining", why=why)
 
-    def _say_shared(self) -> None:
-        """Logs nodes that share an address, once: they exclude each other and join again, for ever."""
-        shared = self._core.shared_addresses
-        if shared and shared != self._said_shared:
-            self._said_shared = shared
+    def _log_shared_addresses(self) -> None:
+        """Log an error, once, if several nodes advertise the same address. Such nodes exclude each other endlessly."""
+        shared = self._membership.shared_addresses
+        if shared and shared != self._logged_shared:
+            self._logged_shared = shared
             for address, nodes in shared.items():
-                _log.error("cluster.address_shared", address=address, nodes=nodes, hint=_OWN_ADDRESS)
+                _log.error("cluster.address_shared", address=address, nodes=nodes, hint=_SHARED_ADDRESS_HINT)
 
-    def _begin_anew(self, why: str) -> None:
-        """Ends this life of the node, with all that rests on it, and joins as a new incarnation."""
+    def _rejoin(self, why: str) -> None:
+        """End this incarnation, discard its shards, and join again as a new incarnation."""
         self._valid_until_s = float("-inf")
-        node, facts = self.myself.node, self._core.facts
+        node, facts = self.myself.node, self._membership.facts
         self._departed[str(node)] = None
-        self._core = self._born(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
-        self._core.facts = facts
+        self._membership = self._new_incarnation(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
+        self._membership.facts = facts
         if self._leaving:
-            self._core.leave(self._clock.lease_s())
+            self._membership.leave(self._clock.lease_s())
         self.changes[MemberChange.EXCLUDED] += 1
         _log.warning("cluster.excluded", node=str(node), why=why, hint="it joins again")
         self._owner.excluded()
@@ -323,7 +339,7 @@ class Cluster:
         for member in list(self._departed):
             try:
                 async with asyncio.timeout(self._settings.announce_s):
-                    await self._store.depart(member)
+                    await parts_of(self._store).members.leave(member)
             except (JournalError, TimeoutError) as error:
                 self._failed("cluster.not_departed", error)
                 return
@@ -331,27 +347,27 @@ class Cluster:
 
     def _failed(self, what: str, error: JournalError | TimeoutError) -> None:
         why = str(error) or f"the store has not answered within {self._settings.announce_s:g} s"
-        if why != self._said_why:
-            # It is tried four times a second.
-            self._said_why = why
+        if why != self._store_failure:
+            # Log each reason once, because the request is retried four times a second.
+            self._store_failure = why
             _log.warning(what, why=why)
         if isinstance(error, JournalFailed):
             self._fatal(error)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Treats a crash of the membership task as fatal: without it this node would not know the owners of shards."""
+        """Treat a crash of the membership task as fatal: without it this node would not know the owners of shards."""
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("cluster.crashed", exc_info=error)
             self._fatal(JournalFailed(f"The membership task crashed with {error!r}. This process must exit."))
 
-    # ---------------------------------------------------------------------------------------------------- telling
+    # ---------------------------------------------------------------------------------------------------- notifications
 
-    def _say_look(self) -> None:
+    def _notify_peers(self) -> None:
         self._send(self._connected)
 
     def _connect(self) -> None:
-        """Connects to the members that are not reached yet, before a call needs them."""
-        unreached = (member for member in self._core.members if not member.reachable)
+        """Open connections to the members that are not reachable yet, so that a call need not wait for one."""
+        unreached = (member for member in self._membership.members if not member.reachable)
         self._send(member.address for member in unreached if not (member.client and self._client))
 
     def _send(self, addresses: Iterable[str]) -> None:
@@ -359,17 +375,22 @@ class Cluster:
             if address and address != self._remoting.address:
                 self._remoting.send(address, MembersChanged(), urgent=True)
 
-    def _tell(self) -> None:
-        before, self._members = self._members, self._core.members
+    def _notify_subscribers(self) -> None:
+        before, self._members = self._members, self._membership.members
         self._changed.set()
         self._wake.set()
         for change, member in changes(before, self._members):
             self.changes[change] += 1
             if member.node != self.myself.node:
-                is_grave = change in _GRAVE and member.status is not Status.LEAVING and not self._leaving
-                write = _log.warning if is_grave else _log.info
+                is_warning = change in _WARNINGS and member.status is not Status.LEAVING and not self._leaving
+                write = _log.warning if is_warning else _log.info
                 if member.client or self._client:
                     write = _log.debug
                 write(f"cluster.member_{change.value}", member=str(member.node), address=member.address)
         for changed in self._subscribers:
             changed()
+
+    if not TYPE_CHECKING:
+        downed = event_counts = events = join = majority = peer_connected = peer_lost = sent = unsent = (
+            RemovedAttribute(since="0.1.1", advice=MEMBERSHIP_ADVICE)
+        )

@@ -1,12 +1,23 @@
-"""Members: what each node says of itself in the store, for all others to read."""
+"""The record that each node publishes about itself in the store, and the changes between two lists of members."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from enum import Enum, IntEnum
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from actorkit._util.deprecation import (
+    DeprecatedConstant,
+    DeprecatedName,
+    RemovedAttribute,
+    RemovedName,
+    deprecated,
+    deprecated_names,
+)
+from actorkit.cluster.retired import GONE_ADVICE, MEMBERSHIP_ADVICE, ROLES_LABEL, FinalStatus
+from actorkit.cluster.retired import Reachability as _Reachability
 from actorkit.ids import NodeId
 
 __all__ = ["Member", "MemberChange", "Status", "changes"]
@@ -18,9 +29,18 @@ class Status(IntEnum):
     JOINING = 0
     """The member cannot reach all other members yet, and owns no shards."""
     UP = 1
-    """The member is fully connected."""
+    """The member has reached all other members, and may own shards."""
     LEAVING = 2
     """The member is handing off its shards, and will stop."""
+
+    if not TYPE_CHECKING:
+        LEFT = DeprecatedConstant("Status.LEFT", FinalStatus.LEFT, since="0.2.0", advice=GONE_ADVICE)
+        DOWN = DeprecatedConstant("Status.DOWN", FinalStatus.DOWN, since="0.2.0", advice=GONE_ADVICE)
+
+        @property
+        @deprecated("Status.gone", since="0.2.0", advice=GONE_ADVICE)
+        def gone(self) -> bool:
+            return False
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -37,7 +57,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     labels: dict[str, str] = {}
     """The facts given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
     unreached: tuple[str, ...] = ()
-    """The members that are up and that this member cannot reach."""
+    """The other members, apart from joining ones, to which this member has no connection."""
     number: int = 0
     """The member's position in the order of joining, assigned by the store."""
     reachable: bool = True
@@ -51,6 +71,31 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
         state = "client" if self.client else self.status.name.lower()
         return f"{self.node} at {self.address or 'no address'} ({state if self.reachable else f'{state}, unreachable'})"
 
+    if not TYPE_CHECKING:
+        accusers = gone_s = store = version = RemovedAttribute(
+            since="0.1.1", advice="use Member.status and Member.reachable"
+        )
+
+        @property
+        @deprecated("Member.gone", since="0.2.0", advice=GONE_ADVICE)
+        def gone(self) -> bool:
+            return isinstance(self.status, FinalStatus)
+
+        @property
+        @deprecated("Member.roles", since="0.2.0", advice="use Member.labels")
+        def roles(self) -> tuple[str, ...]:
+            return tuple(filter(None, self.labels.get(ROLES_LABEL, "").split(",")))
+
+        @property
+        @deprecated("Member.weight", since="0.2.0", advice="all owning nodes have the same weight; use Member.owns")
+        def weight(self) -> float:
+            return float(self.owns)
+
+        @property
+        @deprecated("Member.reachability", since="0.2.0", advice="use Member.reachable")
+        def reachability(self) -> _Reachability:
+            return _Reachability.REACHABLE if self.reachable else _Reachability.UNREACHABLE
+
 
 class MemberChange(Enum):
     """The kinds of change to a member, as one node sees it."""
@@ -62,13 +107,13 @@ class MemberChange(Enum):
     REACHABLE = "reachable"
     LEAVING = "leaving"
     GONE = "gone"
-    """The member has left, or has stood still for as long as a lease lasts. This life of it never comes back."""
+    """The member has left, or has sent no heartbeat for a whole lease. This incarnation never returns."""
     EXCLUDED = "excluded"
     """The node itself has lost its membership. It discards its state in memory, and joins again."""
 
 
 def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[MemberChange, Member]]:
-    """Lists the changes between two views of the members, in the order in which one member lives."""
+    """Yield the changes between two lists of members. The changes of one member come in life-cycle order."""
     known = {member.node: member for member in before}
     for member in after:
         old = known.pop(member.node, None)
@@ -83,3 +128,16 @@ def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple
             yield MemberChange.REACHABLE if member.reachable else MemberChange.UNREACHABLE, member
     for old in known.values():
         yield MemberChange.GONE, old
+
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(
+        __name__,
+        {
+            "Reachability": DeprecatedName("actorkit.cluster.retired:Reachability", "0.2.0", "use Member.reachable"),
+            **dict.fromkeys(
+                ("ACCUSERS_MAX", "Change", "TRANSITIONS", "after", "merge", "objection", "of_another_store"),
+                RemovedName("0.1.1", MEMBERSHIP_ADVICE),
+            ),
+        },
+    )

@@ -1,28 +1,34 @@
-"""Membership: who is in the cluster, as one of its nodes reads it in the store.
+"""The membership protocol: which nodes are in the cluster, as one incarnation of one node reads it from the store.
 
-Intuition: the store is the only thing that all nodes must reach anyway, so there they meet. Each says once a second
-that it lives, and reads what the others have said. Whoever stands still for as long as a lease lasts is gone. The store
-has no clock for that: each node measures with its own how long it has seen another one stand still, so nobody's clock
-is compared with anybody else's. (So do the lock client of DynamoDB and the leader election of Kubernetes' client-go.)
+Every node must reach the store anyway, so the store holds the list of members. Each node writes a heartbeat once a
+second, and reads the heartbeats of the others in the same request.
 
 ::
 
-                    reaches all that are up            leave()
+                      reaches all that are up            leave()
         JOINING ─────────────────────────────▶ UP ───────────────▶ LEAVING
            ▲                                   │
-           └────────── another life ◀──────────┘ it stood still, or it does not reach those who stay
+           └──────── new incarnation ◀─────────┘ it stalled, or lost a network partition
 
-**The store was away.** Then nobody could announce itself, and nobody is blamed: of a gap between two answers only as
-much counts as leaves each node half a lease to be heard of again.
+**Failure detection.** A member whose heartbeat counter has not changed for a whole lease is stalled, and the next
+heartbeat of any other node removes it. The store removes it only if the counter is still the same, so a heartbeat that
+arrives at the last instant wins. Each node measures the stall with its own clock, so clocks are never compared. (The
+lock client of DynamoDB and the leader election of Kubernetes' client-go work in the same way.) A removed node finds
+itself missing from the answer to its next heartbeat, and is then excluded.
 
-**Nodes that reach the store and not each other** cannot both own shards, since callers at one would not reach the
-other. When the broken connections have stayed the same for a while, every node works out the same from what all have
-said: as long as any two that are left do not reach each other, the one with the most broken connections goes; of equals
-the youngest. A node that finds itself among those departs. It can join again when it reaches all that are up.
+**Store outages.** During an outage no node can write a heartbeat, and that must not make the nodes remove each other
+afterwards. So at most half a lease of the gap between two answers from the store counts as stall time.
 
-Pure: ``now_s`` is a clock that also counts while the machine sleeps. The shell sends ``announcement`` to the store when
-``wake_s`` has come and gives the answer to ``answered``; it says ``connected`` and ``lost`` of addresses. When ``over``
-is set this life has ended: the shell drops all that rests on it, departs, and begins another ``Membership``.
+**Network partitions.** Two nodes that reach the store but not each other must not both own shards, because callers on
+one could not reach the entities on the other. Each heartbeat lists the members that its node cannot reach. When the set
+of broken connections has been stable for ``patience_s``, every node computes the same result from these lists: remove
+the member with the most broken connections, or the youngest among equals, and repeat until none are left. A node that
+finds itself among the removed members excludes itself. It comes up again when it reaches all members that are up.
+
+This module does no I/O, apart from ``present_members``. ``now_s`` comes from a clock that keeps counting while the
+machine is suspended. ``Cluster`` sends ``heartbeat`` to the store at ``wake_s``, passes the result to ``answered``, and
+reports connections with ``connected`` and ``lost``. When ``exclusion_reason`` is set, it discards the node's shards and
+creates a new ``Membership``.
 """
 
 from __future__ import annotations
@@ -38,68 +44,69 @@ import msgspec
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
-from actorkit.journal.protocols import MemberStore, Presence
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Presence, Store
 from actorkit.remoting import PROTOCOL_VERSIONS
 
-__all__ = ["Announcement", "Membership", "present_members"]
+__all__ = ["Heartbeat", "Membership", "present_members"]
 
-_SOON_S: Final = 0.25
-"""The interval between announcements while a node joins, or while a member cannot be reached."""
-_AT_ONCE_S: Final = 0.01
-"""The shortest time between two announcements: several reasons for one are one."""
+_RETRY_S: Final = 0.25
+"""The interval between heartbeats while this node is joining, or while a member cannot be reached."""
+_INTERVAL_MIN_S: Final = 0.01
+"""The minimum time between two heartbeats, so that a burst of changes causes only one."""
 
 _FACT: Final = "actorkit.fact."
-"""The prefix of facts. They travel among the labels, which every release can read, but are not shown as labels."""
+"""The label prefix for ``Membership.facts``. They are stored as labels so that every release can decode the record."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
 
 
-async def present_members(store: MemberStore) -> list[tuple[Presence, Member]]:
-    """Reads the members from the store without joining; leaves out records that this release cannot read."""
+async def present_members(store: Store) -> list[tuple[Presence, Member]]:
+    """Read the members from the store without joining. Records that this release cannot decode are omitted."""
     found: list[tuple[Presence, Member]] = []
-    for presence in await store.announce("", b""):
+    for presence in await parts_of(store).members.list_members():
         with suppress(msgspec.MsgspecError):
             found.append((presence, _split(_decode(presence.record)[0])[0]))
     return found
 
 
 def _split(member: Member) -> tuple[Member, dict[str, str]]:
-    """Separates a stored member from its facts."""
+    """Split a stored member into the member with only the user's labels, and the facts stored among the labels."""
     facts = {name.removeprefix(_FACT): text for name, text in member.labels.items() if name.startswith(_FACT)}
     labels = {name: text for name, text in member.labels.items() if not name.startswith(_FACT)}
     return msgspec.structs.replace(member, labels=labels), facts
 
 
-class Announcement(NamedTuple):
-    """An announcement to the store, as ``MemberStore.announce`` takes it."""
+class Heartbeat(NamedTuple):
+    """The arguments for one heartbeat request to the store."""
 
     member: str
     record: bytes
     joins: bool
     gone: list[tuple[str, int]]
     is_news: bool
-    """The others should look at once when the store has it."""
+    """True if the heartbeat changes the membership, so that the other nodes should be notified once it is stored."""
 
 
-class _Other:
-    """Another member, and since when it has stood still."""
+class _OtherMember:
+    """The last known record of another member, and the time since which its heartbeat counter has not changed."""
 
-    __slots__ = ("beats", "facts", "heard_s", "member", "record", "seen_since_s", "shards", "still_since_s")
+    __slots__ = ("beats", "facts", "heartbeat_s", "member", "record", "seen_since_s", "shards", "stalled_since_s")
 
     def __init__(self, name: str, now_s: float) -> None:
-        self.seen_since_s = self.heard_s = now_s
+        self.seen_since_s = self.heartbeat_s = now_s
         self.beats = 0
         self.record = b""
-        # As long as it has said nothing that this release understands, it joins.
+        # A member counts as joining until it writes a record that this release can decode.
         self.member = Member(NodeId(name, ""), "")
         self.shards: dict[int, int] = {}
         self.facts: dict[str, str] = {}
-        self.still_since_s = 0.0
+        self.stalled_since_s = 0.0
 
 
 class Membership:
-    """One life of one node. ``address`` is where others reach it."""
+    """The membership state of one incarnation of this node. Other nodes reach it at ``address``."""
 
     def __init__(
         self,
@@ -114,39 +121,39 @@ class Membership:
         client: bool = False,
     ) -> None:
         self._settings = settings
-        self._others: dict[str, _Other] = {}
+        self._others: dict[str, _OtherMember] = {}
         self._connected = set(connected)
-        self._there = False
-        """The store has this life among the members."""
-        self._asked_s = self._heard_s = now_s
+        self._is_listed = False
+        """True once the store has listed this incarnation as a member."""
+        self._sent_s = self._answered_s = now_s
         self._wake_s = now_s
         self._broken: frozenset[frozenset[str]] = frozenset()
-        """Pairs of members that do not reach each other."""
+        """The pairs of members that cannot reach each other."""
         self._broken_since_s = now_s
         self.myself = Member(node, address, owns=owns, labels=labels, protocol=PROTOCOL_VERSIONS[1], client=client)
         self._shards: dict[int, int] = {}
         self.facts: dict[str, str] = {}
-        """What the layers above share with other nodes, by name."""
-        self._is_behind = False
-        """Something has changed since the last announcement was made."""
-        self._told = Status.JOINING
-        self.over: str | None = None
-        """The reason why this life has ended; ``None``: it goes on."""
+        """Named strings that higher layers publish to the other nodes in this node's heartbeats."""
+        self._is_outdated = False
+        """True if a change has been reported since the last heartbeat was built, so that another is due at once."""
+        self._published_status = Status.JOINING
+        self.exclusion_reason: str | None = None
+        """The reason why this incarnation has lost its membership; ``None`` while it is a member."""
 
-    # ---------------------------------------------------------------------------------------------------------- facts
+    # ------------------------------------------------------------------------------------------------------------ state
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """All that there are, this one among them, by name."""
+        """All members, including this node, sorted by name."""
         return tuple(sorted((self.myself, *(other.member for other in self._others.values())), key=_by_node))
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """The shards whose calls each other member has last said it takes, and since which epoch; by address."""
+        """For each other member's address, the shards that it last reported serving, each with its tenure."""
         return {other.member.address: other.shards for other in self._others.values()}
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """One fact of each other member that takes shards or is about to, if it shares that fact."""
+        """Return the fact called ``name`` of each other member that has one, may own shards and is not leaving."""
         return [
             other.facts[name]
             for other in self._others.values()
@@ -155,10 +162,10 @@ class Membership:
 
     @property
     def joining_state(self) -> str:
-        """The reason why joining waits, for people; empty once that is over."""
+        """The reason why this node has not finished joining, in words; empty once it has joined."""
         if self.myself.status is not Status.JOINING:
             return ""
-        if not self._there:
+        if not self._is_listed:
             return "the store has not answered yet"
         namesake = self._namesake()
         if self.myself.client:
@@ -170,17 +177,18 @@ class Membership:
 
     @property
     def shared_addresses(self) -> dict[str, tuple[str, ...]]:
-        """Addresses at which several nodes say that they are, and the names of these.
+        """The addresses that several running nodes advertise, each with the names of those nodes.
 
-        Who has died may have left its address to another one: only those count that were heard of after all were there.
+        A new node may reuse the address of a crashed one. So a node counts only if it has sent a heartbeat since the
+        last of the nodes with that address appeared.
         """
-        by_address: dict[str, list[_Other]] = {}
+        by_address: dict[str, list[_OtherMember]] = {}
         for other in self._others.values():
             by_address.setdefault(other.member.address, []).append(other)
         shared: dict[str, tuple[str, ...]] = {}
         for address, others in by_address.items():
-            all_there_s = max(other.seen_since_s for other in others)
-            names = {other.member.node.name for other in others if other.heard_s > all_there_s}
+            all_seen_s = max(other.seen_since_s for other in others)
+            names = {other.member.node.name for other in others if other.heartbeat_s > all_seen_s}
             if names and address == self.myself.address:
                 names.add(self.myself.node.name)
             if len(names) > 1 and address:
@@ -189,72 +197,74 @@ class Membership:
 
     @property
     def wake_s(self) -> float:
-        """The time at which ``announcement`` is due."""
-        return max(self._wake_s, self._asked_s + _AT_ONCE_S)
+        """The time at which the next heartbeat is due."""
+        return max(self._wake_s, self._sent_s + _INTERVAL_MIN_S)
 
     # --------------------------------------------------------------------------------------------------------- inputs
 
     def connected(self, address: str) -> None:
-        """Notes a connection to that address."""
+        """Record that there is a connection to ``address``."""
         self._connected.add(address)
-        self._look_around()
+        self._update_reachability()
 
     def lost(self, now_s: float, address: str) -> None:
-        """Notes that the connection to that address is gone, or none can be made."""
+        """Record that the connection to ``address`` has broken or cannot be made."""
         if address in self._connected:
             self._connected.remove(address)
-            self._look_around()
-            self.look(now_s)
+            self._update_reachability()
+            self.refresh(now_s)
 
     def serves(self, shards: dict[int, int]) -> None:
-        """Notes the shards that take calls here, each with its first epoch, for the next announcement."""
+        """Set the shards that this node serves, each with its tenure, for the next heartbeat."""
         self._shards = shards
 
     def leave(self, now_s: float) -> None:
-        """Marks this node as leaving: it is to own no shards, and never comes up if it is still joining."""
+        """Mark this node as leaving. It is given no shards, and never comes up if it is still joining."""
         if not self.myself.client:
             self.myself = msgspec.structs.replace(self.myself, status=Status.LEAVING)
-            self.look(now_s)
+            self.refresh(now_s)
 
-    def look(self, now_s: float) -> None:
-        """Asks the store soon, since something has changed here or there."""
-        self._is_behind = True
+    def refresh(self, now_s: float) -> None:
+        """Make the next heartbeat due at once, because this node or another one has changed."""
+        self._is_outdated = True
         self._wake_s = min(self._wake_s, now_s)
 
-    # ------------------------------------------------------------------------------------------------- with the store
+    # ------------------------------------------------------------------------------------------------------- heartbeats
 
-    def announcement(self, now_s: float) -> Announcement:
-        """Returns the announcement to send now. ``wake_s`` is then when to say it again if no answer comes."""
-        self._asked_s = now_s
-        self._wake_s = now_s + _SOON_S
-        self._is_behind = False
-        still_before_s = now_s - self._unheard_s - self._settings.lease_s
-        gone = [(name, other.beats) for name, other in self._others.items() if other.still_since_s <= still_before_s]
-        status, self._told = self._told, self.myself.status
-        is_news = bool(gone) or status is not self._told
+    def heartbeat(self, now_s: float) -> Heartbeat:
+        """Return the heartbeat to send now, and set ``wake_s`` to the time of the retry in case it fails."""
+        self._sent_s = now_s
+        self._wake_s = now_s + _RETRY_S
+        self._is_outdated = False
+        stalled_before_s = now_s - self._outage_s - self._settings.lease_s
+        gone = [
+            (name, other.beats) for name, other in self._others.items() if other.stalled_since_s <= stalled_before_s
+        ]
+        status, self._published_status = self._published_status, self.myself.status
+        is_news = bool(gone) or status is not self._published_status
         labels = self.myself.labels | {_FACT + name: text for name, text in self.facts.items()}
         record = _encode((msgspec.structs.replace(self.myself, labels=labels), self._shards))
-        return Announcement(str(self.myself.node), record, not self._there, gone, is_news)
+        return Heartbeat(str(self.myself.node), record, not self._is_listed, gone, is_news)
 
     def answered(self, now_s: float, present: Sequence[Presence]) -> None:
-        """Takes the store's answer to the last announcement."""
+        """Update the state from the members that the store returned for the last heartbeat."""
         me = str(self.myself.node)
         if all(each.member != me for each in present):
-            self.over = "the other nodes saw no heartbeat from it for a whole lease"
+            self.exclusion_reason = "the other nodes saw no heartbeat from it for a whole lease"
             return
-        self._there = True
-        unheard_s, self._heard_s = self._unheard_s, now_s
-        others: dict[str, _Other] = {}
+        self._is_listed = True
+        outage_s, self._answered_s = self._outage_s, now_s
+        others: dict[str, _OtherMember] = {}
         for each in present:
             if each.member == me:
                 if each.number != self.myself.number:
                     self.myself = msgspec.structs.replace(self.myself, number=each.number)
                 continue
-            other = others[each.member] = self._others.get(each.member) or _Other(each.member, now_s)
+            other = others[each.member] = self._others.get(each.member) or _OtherMember(each.member, now_s)
             if other.beats != each.beats:
-                other.beats, other.still_since_s, other.heard_s = each.beats, now_s, now_s
+                other.beats, other.stalled_since_s, other.heartbeat_s = each.beats, now_s, now_s
             else:
-                other.still_since_s += unheard_s
+                other.stalled_since_s += outage_s
             if other.record != each.record:
                 other.record = each.record
                 with suppress(msgspec.MsgspecError):
@@ -263,24 +273,24 @@ class Membership:
                     other.member = msgspec.structs.replace(member, number=each.number)
         self._others = others
         before = self.myself
-        self._look_around()
-        self._advance()
-        self._judge(now_s)
+        self._update_reachability()
+        self._finish_joining()
+        self._resolve_partition(now_s)
         is_joining = self.myself.status is Status.JOINING and not self.myself.client
         waits = is_joining or self.myself.unreached or self._broken
-        self._wake_s = self._asked_s + (_SOON_S if waits else self._settings.announce_s)
+        self._wake_s = self._sent_s + (_RETRY_S if waits else self._settings.announce_s)
         for other in others.values():
-            self._wake_s = min(self._wake_s, other.still_since_s + self._settings.lease_s)
-        if self.myself != before or self._is_behind:
+            self._wake_s = min(self._wake_s, other.stalled_since_s + self._settings.lease_s)
+        if self.myself != before or self._is_outdated:
             self._wake_s = now_s
 
     @property
-    def _unheard_s(self) -> float:
-        """The time before the last announcement that does not count, since the store was away."""
-        return max(0.0, self._asked_s - self._heard_s - self._settings.lease_s / 2)
+    def _outage_s(self) -> float:
+        """The part of the time since the store's last answer that is blamed on an outage, and not on other members."""
+        return max(0.0, self._sent_s - self._answered_s - self._settings.lease_s / 2)
 
-    def _look_around(self) -> None:
-        """Updates which members are reachable, from the open connections."""
+    def _update_reachability(self) -> None:
+        """Update which members are reachable, from the open connections."""
         for other in self._others.values():
             reachable = other.member.address in self._connected
             if other.member.reachable != reachable:
@@ -294,44 +304,46 @@ class Membership:
         return [member for member in others if member.status is not Status.JOINING and not member.reachable]
 
     def _namesake(self) -> Member | None:
-        """An older member of the same name."""
+        """Return a member that has this node's name and joined earlier, if there is one."""
         me = self.myself
         others = (other.member for other in self._others.values())
         return next((each for each in others if each.node.name == me.node.name and each.number < me.number), None)
 
-    def _advance(self) -> None:
+    def _finish_joining(self) -> None:
         if self.myself.client:
             return
         if self.myself.status is Status.JOINING and self._namesake() is None and not self.myself.unreached:
             self.myself = msgspec.structs.replace(self.myself, status=Status.UP)
 
-    def _judge(self, now_s: float) -> None:
-        """Finds out if this node is one of those that have to go, since some do not reach each other."""
+    def _resolve_partition(self, now_s: float) -> None:
+        """Exclude this node if a network partition has lasted for ``patience_s`` and this node is among its losers."""
         if self.myself.status is Status.JOINING:
             return
-        fresh_s = now_s - self._settings.announce_s - _SOON_S
-        there = {
+        fresh_s = now_s - self._settings.announce_s - _RETRY_S
+        candidates = {
             str(other.member.node): other.member
             for other in self._others.values()
-            # Who has just died is not reached either, and is gone soon anyway.
-            if other.member.status is not Status.JOINING and other.still_since_s >= fresh_s
+            # Ignore a member without a recent heartbeat: it has probably crashed, and will be removed anyway.
+            if other.member.status is not Status.JOINING and other.stalled_since_s >= fresh_s
         }
-        there[str(self.myself.node)] = self.myself
+        candidates[str(self.myself.node)] = self.myself
         broken = frozenset(
             frozenset((one, other))
-            for one, other in combinations(sorted(there), 2)
-            if other in there[one].unreached or one in there[other].unreached
+            for one, other in combinations(sorted(candidates), 2)
+            if other in candidates[one].unreached or one in candidates[other].unreached
         )
         if broken != self._broken:
             self._broken, self._broken_since_s = broken, now_s
         elif broken and now_s - self._broken_since_s >= self._settings.patience_s:
-            goes = _who_goes({name: member.number for name, member in there.items()}, broken)
-            if str(self.myself.node) in goes:
-                self.over = f"it reaches the store, but not {', '.join(self.myself.unreached) or 'all others'}"
+            losers = _partition_losers({name: member.number for name, member in candidates.items()}, broken)
+            if str(self.myself.node) in losers:
+                self.exclusion_reason = (
+                    f"it reaches the store, but not {', '.join(self.myself.unreached) or 'all others'}"
+                )
 
 
-def _who_goes(numbers: dict[str, int], broken: frozenset[frozenset[str]]) -> set[str]:
-    """The members without which all that are left reach each other."""
+def _partition_losers(numbers: dict[str, int], broken: frozenset[frozenset[str]]) -> set[str]:
+    """Return the members that must leave so that all remaining members can reach each other."""
     gone: set[str] = set()
     while True:
         left = Counter(name for pair in broken if not pair & gone for name in pair)

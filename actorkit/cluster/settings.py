@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit._util.retired_settings import RetiredClusterSettings
 
 __all__ = ["ClusterSettings"]
@@ -29,3 +32,17 @@ class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
     """How long two nodes may reach the journal but not each other before one of them must leave. With a longer time,
     short network interruptions move no shards, but calls between the two nodes wait longer.
     """
+
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(
+        __name__,
+        {
+            name: DeprecatedName(
+                f"actorkit._util.retired_settings:{name}",
+                "0.2.0",
+                "it is ignored; use ClusterSettings.lease_s, announce_s and patience_s",
+            )
+            for name in ("DowningSettings", "GossipSettings", "JoiningSettings", "ProbeSettings", "SuspicionSettings")
+        },
+    )

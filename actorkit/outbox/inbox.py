@@ -1,9 +1,11 @@
-"""Inbox (a shell): takes in the commands that other programs have inserted in transactions of their own.
+"""Moves the commands that other programs have inserted into the SQL inbox to the outbox.
 
-The node that serves an entity's shard makes a message of each, in the transaction in which it leaves the inbox. From
-then on it is one like any other (see ``relay``). Each node reads all that was posted, since only we can say to which
-shard an entity belongs, and leaves what is for others. It is told when there is something, which may fail, and looks in
-any case: soon again while there is much, else once in a while.
+The node that serves the target entity's shard converts each row to a message, and deletes the row in the same
+transaction. From then on ``relay`` delivers it like any other message. Every node reads all rows and skips those of
+other nodes, because the inserting program cannot compute an entity's shard.
+
+The store notifies the nodes of new rows. A notification can be lost, so each node also polls: frequently after it has
+found rows, and otherwise every ``inbox_poll_s``.
 """
 
 from __future__ import annotations
@@ -38,32 +40,32 @@ _SOON_S: Final = 0.02
 
 
 class Inbox:
-    """Takes in what was posted for the shards that are served here."""
+    """The task that converts inbox rows to outbox messages, for the shards that this node serves."""
 
     def __init__(
         self, region: Region, store: InboxStore, relay: Relay, *, clock: Clock, settings: ShardingSettings
     ) -> None:
         self._region = region
         self._store = store
-        self._courier = relay
+        self._relay = relay
         self._clock = clock
         self._poll_s = settings.inbox_poll_s
-        self._told = asyncio.Event()
+        self._notified = asyncio.Event()
 
     def start(self) -> None:
-        """Starts taking in what is posted, until the region stops."""
+        """Start reading the inbox. The task ends when the region stops."""
         self._store.watch_inbox(self.look)
         self._region.begin_task(self._keep_reading(), "actorkit.inbox")
 
     def look(self) -> None:
-        """Looks for posted commands: at once, or again after the look that is under way."""
-        self._told.set()
+        """Read the inbox at once, or again after the read that is in progress."""
+        self._notified.set()
 
     async def _keep_reading(self) -> None:
         wait_s = 0.0
         while not self._region.is_stopping:
-            wait_s = _SOON_S if self._told.is_set() else min(max(2 * wait_s, _SOON_S), self._poll_s)
-            self._told.clear()
+            wait_s = _SOON_S if self._notified.is_set() else min(max(2 * wait_s, _SOON_S), self._poll_s)
+            self._notified.clear()
             try:
                 after, last = 0, await self._store.last_posted()
                 while after < last and (page := await self._store.read_inbox(after=after, limit=_PAGE)):
@@ -75,7 +77,7 @@ class Inbox:
                 wait_s = self._poll_s
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
-                    await self._told.wait()
+                    await self._notified.wait()
 
     async def _take(self, page: list[Posted]) -> bool:
         placed = ((posted, self._region.shard_of(f"{posted.type}/{posted.id}")) for posted in page)
@@ -83,12 +85,12 @@ class Inbox:
         if taken:
             await self._store.take_in(taken, time_us=self._clock.wall_us())
             for number in {each.shard for each in taken}:
-                self._courier.owes(number)
+                self._relay.mark_due(number)
         return bool(taken)
 
 
 def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType]) -> Taken:
-    """The message that a posted command becomes, or its refusal where this program has nothing that it fits."""
+    """Convert an inbox row to a message, or to a dead letter if it matches no command of this program."""
     stream = f"{posted.type}/{posted.id}"
     try:
         if posted.fault:
@@ -97,21 +99,21 @@ def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType
         handler, args = posted_call(find_type(posted.type), posted.command, posted.arguments)
         signature = handler.signature
         call = StoredCall(stream, posted.command, signature.encode(args), digest=signature.digest(args))
-    except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-        call = StoredCall(stream, posted.command, _as_given(posted.arguments))
-        refusal = encode_rejection(b"", Rejected(str(error) or repr(error)))
-        return Taken(posted.number, shard, stream, encode_stored_call(call), refusal)
+    except Exception as error:  # noqa: BLE001 - the user's classes validate their values, and may raise anything
+        call = StoredCall(stream, posted.command, _encode_invalid_arguments(posted.arguments))
+        rejection = encode_rejection(b"", Rejected(str(error) or repr(error)))
+        return Taken(posted.number, shard, stream, encode_stored_call(call), rejection)
     return Taken(posted.number, shard, stream, encode_stored_call(call), None)
 
 
-def _as_given(arguments: str) -> bytes:
-    """Arguments that fit nothing, to be looked at, and to be tried again with another release."""
+def _encode_invalid_arguments(arguments: str) -> bytes:
+    """Encode invalid JSON arguments for a dead letter, so that an operator can inspect them and retry after a fix."""
     try:
-        return msgspec.msgpack.encode(msgspec.json.Decoder(float_hook=_exactly).decode(arguments))
+        return msgspec.msgpack.encode(msgspec.json.Decoder(float_hook=_parse_float).decode(arguments))
     except (*UNDECODABLE, ArithmeticError):
         return msgspec.msgpack.encode({"arguments": arguments})
 
 
-def _exactly(number: str) -> float | str:
-    """A number as a float, or as text if a float would lose digits, which a ``Decimal`` parameter needs."""
+def _parse_float(number: str) -> float | str:
+    """Parse a JSON number as a float, or keep its text if a float would lose digits that a ``Decimal`` needs."""
     return float(number) if Decimal(repr(float(number))) == Decimal(number) else number

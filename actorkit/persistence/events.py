@@ -1,11 +1,10 @@
-"""Events: what has happened, declared as immutable classes and stored under stable names.
+"""Events: their declaration as immutable classes, their schema versions, and their encoding.
 
-An event class has a **name** and a **version**, both of which are written to the journal with each event. The name is
-that of the class unless given; rename the class and keep the name. Raise the version when a new program could not read
-what the old one wrote, and say with ``upcasts`` how to lift the old form into the new one. (Adding a field by
-``added``, or removing one that has no plain default, needs no new version: events are stored as maps, and unknown
-members are ignored.) While nodes of the old program run beside those of the new one, ``downcasts`` keeps what is stored
-readable for them.
+An event class has a **name** and a **version**, and the journal stores both with each event. The name defaults to that
+of the class, and must be kept when the class is renamed. Raise the version when the new class could not read the stored
+events, and convert them with ``upcasts``. Events are stored as maps and unknown keys are ignored, so no new version is
+needed to add a field with ``added``, or to remove one that has no plain default. During a rolling upgrade,
+``downcasts`` keeps new events readable for the old release.
 
 See Young, "Versioning in an Event Sourced System" (2017), for the strategies behind this.
 """
@@ -28,25 +27,14 @@ from actorkit.errors import (
 )
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.models import loaded
+from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
 
-__all__ = ["Added", "Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
+__all__ = ["Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
 T = TypeVar("T")
-
-
-class Added:
-    """Makes the value of a field that ``added`` has declared; by this the field is told from others."""
-
-    __slots__ = ("_make",)
-
-    def __init__(self, make: Callable[[], Any]) -> None:
-        self._make = make
-
-    def __call__(self) -> Any:
-        return self._make()
 
 
 @overload
@@ -54,7 +42,7 @@ def added(*, default: T, name: str | None = None) -> T: ...
 @overload
 def added(*, default_factory: Callable[[], T], name: str | None = None) -> T: ...
 def added(*, default: Any = NODEFAULT, default_factory: Any = NODEFAULT, name: str | None = None) -> Any:
-    """Declares a field that older stored events lack: `note: str = added(default="")`.
+    """Declare a field that older stored events lack: `note: str = added(default="")`.
 
     A new field with a plain default is rejected if older events exist, because it might be a renamed field. `added`
     also works in a `msgspec.Struct` that is nested in an event.
@@ -77,7 +65,7 @@ _OWN_NAMES: Final = frozenset({"event_name", "event_version", "event_upcasters",
 
 
 class EventMeta(msgspec.StructMeta):
-    """Takes ``name`` and ``version`` in the class line and makes every event immutable."""
+    """The metaclass of events. It takes the class keywords ``name`` and ``version``, and makes the class frozen."""
 
     def __new__(
         mcls,
@@ -132,7 +120,7 @@ class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
 
 
 def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
-    """Declares a function that converts stored events of one schema version to the next.
+    """Declare a function that converts stored events of one schema version to the next.
 
     The function takes and returns the event's fields as a dict of plain MessagePack values. It runs on every replay, so
     it must be deterministic. Upcasters are chained up to the event's current version.
@@ -164,7 +152,7 @@ def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
 
 
 def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
-    """Declares a function that stores new events in an older schema version, for a rolling upgrade.
+    """Declare a function that stores new events in an older schema version, for a rolling upgrade.
 
     Nodes that know only the older version can then still read them. Roll out a new version in two releases. The first
     has the upcaster and this function. The second, deployed when no older node runs, removes this function. A command
@@ -199,14 +187,14 @@ def downcasts(event: type[Event], *, version: int) -> Callable[[U], U]:
 
 
 class _EventTooLarge(ValueTooLarge, DeclarationError):
-    """Programs written for 0.2.0 catch an event that is too large as a ``DeclarationError``."""
+    """A ``ValueTooLarge`` that is also a ``DeclarationError``, which programs written for 0.2.0 catch."""
 
 
 _EventTooLarge.__name__ = ValueTooLarge.__name__
 
 
 class EventCodec:
-    """Encodes and decodes the declared events of one entity type; nothing else can come out of it."""
+    """Encodes and decodes the events of one entity type. It only ever instantiates the declared event classes."""
 
     def __init__(self, events: Iterable[type[Event]]) -> None:
         self.by_name: dict[str, type[Event]] = {}
@@ -225,11 +213,10 @@ class EventCodec:
             self._current[event.event_name, event.event_version] = encoding.decode
 
     def encode(self, event: Event) -> tuple[bytes, Any]:
-        """The bytes to be stored, and the event as every later replay will see it.
+        """Return the event's payload, and the event as a replay will decode it from that payload.
 
-        Raises ``DeclarationError`` if the event is not a declared one, or a value does not fit its declared type or
-        would come back as another: what could not be read again must not be written. Raises ``ValueTooLarge`` if it
-        exceeds a limit.
+        An event that could not be read back must not be stored. So raise ``DeclarationError`` if its class is not
+        declared or a value does not survive the round trip, and ``ValueTooLarge`` if it exceeds a limit.
         """
         cls = type(event)
         encoding = self.encodings.get(cls)
@@ -248,74 +235,74 @@ class EventCodec:
             ) from error
 
     def lower(self, event: Event, payload: bytes) -> tuple[int, bytes, Any]:
-        """An encoded event in the version that ``downcasts`` declares, and as it will be read from that.
+        """Downcast an encoded event. Return the older version, its payload, and the event as a replay will decode it.
 
-        Raises ``DeclarationError`` where that is another event.
+        Raises ``DeclarationError`` if downcasting and upcasting again would change the event.
         """
         assert event.event_downcaster is not None
         version, downcaster = event.event_downcaster
         try:
-            lowered = msgspec.msgpack.encode(downcaster(msgspec.msgpack.decode(payload, type=dict[str, Any])))
-            kept = self.decode(event.event_name, version, lowered)
-            why = find_alteration(event, kept)
+            downcast = msgspec.msgpack.encode(downcaster(msgspec.msgpack.decode(payload, type=dict[str, Any])))
+            decoded = self.decode(event.event_name, version, downcast)
+            why = find_alteration(event, decoded)
         except Exception as error:
             raise DeclarationError(
                 f"{repr(event)[:100]} cannot be stored in version {version}, because its @downcasts function failed: "
                 f"{error!r}"
             ) from error
-        check_size(f"the event {type(event).__qualname__} in version {version}", lowered)
+        check_size(f"the event {type(event).__qualname__} in version {version}", downcast)
         if why is not None:
             raise DeclarationError(
                 f"{repr(event)[:100]} cannot be stored in version {version}, which @downcasts requires: {why}. Emit "
                 f"such events only after all nodes know version {event.event_version} and the downcaster is removed."
             )
-        return version, lowered, kept
+        return version, downcast, decoded
 
     def decode(self, name: str, version: int, payload: bytes, *, stream: str = "?", sequence: int = 0) -> Any:
-        """The event, lifted to its current version. Raises ``EventError`` (see its subclasses)."""
+        """Decode a stored event, and upcast it to its current version. Raises a subclass of ``EventError``."""
         decode = self._current.get((name, version))
         try:
             if decode is not None:
                 return decode(payload)
-            return self._lift(name, version, payload, stream, sequence)
+            return self._upcast(name, version, payload, stream, sequence)
         except UNDECODABLE as error:
             raise UndecodableEvent(stream, sequence, name, version, str(error)) from error
 
-    def _lift(self, name: str, version: int, payload: bytes, stream: str, sequence: int) -> Any:
-        def refuse(kind: type[EventError], why: str) -> EventError:
+    def _upcast(self, name: str, version: int, payload: bytes, stream: str, sequence: int) -> Any:
+        def failure(kind: type[EventError], why: str) -> EventError:
             return kind(stream, sequence, name, version, why)
 
         event = self.by_name.get(name)
         if event is None:
-            raise refuse(
+            raise failure(
                 UnknownEvent,
                 f"no event class has this name (the declared events are {', '.join(sorted(self.by_name))}). If a "
                 "newer program wrote the event, deploy that program here too. If the class was removed, restore it",
             )
         if version > event.event_version:
-            raise refuse(
+            raise failure(
                 UnknownEventVersion,
                 f"this program knows versions up to {event.event_version}. A newer program wrote the event, so deploy "
                 "that program here too",
             )
-        members = msgspec.msgpack.decode(payload, type=dict[str, Any])
+        fields = msgspec.msgpack.decode(payload, type=dict[str, Any])
         for step in range(version, event.event_version):
             upcaster = event.event_upcasters.get(step)
             if upcaster is None:
-                raise refuse(UndecodableEvent, f"there is no upcaster from version {step}. Declare one with @upcasts")
+                raise failure(UndecodableEvent, f"there is no upcaster from version {step}. Declare one with @upcasts")
             try:
-                lifted: object = upcaster(members)
+                upcast: object = upcaster(fields)
             except Exception as error:
-                raise refuse(UndecodableEvent, f"{_named(upcaster, step)} failed: {error!r}") from error
-            if not isinstance(lifted, dict):
-                what = "None (is a return missing?)" if lifted is None else f"a {type(lifted).__name__}"
-                raise refuse(
+                raise failure(UndecodableEvent, f"{_describe_upcaster(upcaster, step)} failed: {error!r}") from error
+            if not isinstance(upcast, dict):
+                what = "None (is a return missing?)" if upcast is None else f"a {type(upcast).__name__}"
+                raise failure(
                     UndecodableEvent,
-                    f"{_named(upcaster, step)} returned {what} instead of a dict of the event's fields",
+                    f"{_describe_upcaster(upcaster, step)} returned {what} instead of a dict of the event's fields",
                 )
-            members = lifted
-        return msgspec.convert(members, event, dec_hook=loaded)
+            fields = upcast
+        return msgspec.convert(fields, event, dec_hook=loaded)
 
 
-def _named(upcaster: Upcaster, step: int) -> str:
+def _describe_upcaster(upcaster: Upcaster, step: int) -> str:
     return f"the upcaster from version {step} ({getattr(upcaster, '__qualname__', upcaster)})"

@@ -1,11 +1,11 @@
-"""Indexes of what is published, declared with it: which fields of the value the read model finds entries by.
+"""The declaration of a view's indexes: the fields of a published value by which ``View.find`` can search.
 
 ::
 
     @published(indexes=[by("region"), by_window("starts_at", "ends_at")])
     def availability(self) -> PoolView | None: ...
 
-Pure.
+``actorkit.readmodel.index`` implements the indexes.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from actorkit.serialization.models import info_of
 __all__ = ["NOTHING_INDEXED", "Declared", "Index", "IndexedField", "by", "by_range", "by_window", "declared_indexes"]
 
 _RESERVED: Final = frozenset({"where", "ids", "limit"})
-"""Other parameters of ``View.find``."""
+"""The parameters of ``View.find``. A field with one of these names cannot be indexed."""
 
 
 class Index(msgspec.Struct, frozen=True):
-    """An index as it is declared: of some fields, by value or by order, or of one window."""
+    """An index declaration, as ``by``, ``by_range`` or ``by_window`` returns it."""
 
     fields: tuple[str, ...]
     ordered: bool = False
@@ -38,7 +38,7 @@ class Index(msgspec.Struct, frozen=True):
 
 
 def by(*fields: str) -> Index:
-    """Declares an equality index on a published value, for `view.find(region="eu")`.
+    """Declare an equality index on a published value, for `view.find(region="eu")`.
 
     Args:
         *fields: The fields to index, each separately.
@@ -50,7 +50,7 @@ def by(*fields: str) -> Index:
 
 
 def by_range(*fields: str) -> Index:
-    """Declares a range index on a published value, for `view.find(price=at_most(100))`. It also serves equality.
+    """Declare a range index on a published value, for `view.find(price=at_most(100))`. It also serves equality.
 
     The fields can be numbers, text, bytes, datetimes, dates and durations. Query datetimes with a time zone. A
     published datetime without one counts as UTC, unless the field is declared as naive with `Meta(tz=False)`.
@@ -65,7 +65,7 @@ def by_range(*fields: str) -> Index:
 
 
 def by_window(start: str, end: str) -> Index:
-    """Declares an interval index, for overlap queries: `view.find(starts_at=before(later), ends_at=after(now))`.
+    """Declare an interval index, for overlap queries: `view.find(starts_at=before(later), ends_at=after(now))`.
 
     It also serves everything that `by_range` does. The fields can be datetimes, dates or integers.
 
@@ -80,17 +80,17 @@ def by_window(start: str, end: str) -> Index:
 
 
 class IndexedField(NamedTuple):
-    """A field by which entries are found, and the classes that its values have."""
+    """An indexed field of a published value. ``kinds`` are the classes that its values may have."""
 
     name: str
     ordered: bool
     kinds: tuple[type[Any], ...]
     zoned: bool = True
-    """True if the field's times have a zone, as they do unless declared otherwise."""
+    """False if the field is declared as a naive datetime, with ``Meta(tz=False)``."""
 
 
 class Declared(NamedTuple):
-    """All indexes of one published method."""
+    """The validated indexes of one ``@published`` method: its indexed fields, and the start and end of each window."""
 
     fields: tuple[IndexedField, ...] = ()
     windows: tuple[tuple[str, str], ...] = ()
@@ -110,7 +110,7 @@ _KINDS: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.DateType: (date,),
     _Info.TimeDeltaType: (timedelta,),
 }
-"""The types that have an order."""
+"""The field types that support a range index, each with the classes of the values that compare with it."""
 _KINDS_WITHOUT_ORDER: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.BoolType: (bool,),
     _Info.UUIDType: (UUID,),
@@ -121,7 +121,7 @@ _OF_WINDOWS: Final = (_Info.IntType, _Info.DateTimeType, _Info.DateType)
 
 
 def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declared:
-    """The indexes of values of this type. Raises ``DeclarationError`` for a field that cannot have one."""
+    """Validate ``indexes`` against the value's ``type``. Raises ``DeclarationError`` for an unsuitable field."""
     fields: dict[str, IndexedField] = {}
     windows: list[tuple[str, str]] = []
     known = _fields_of(type) if indexes else {}

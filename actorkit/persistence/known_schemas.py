@@ -1,13 +1,17 @@
-"""KnownForms: the forms of events that the journal has, and whether the classes of this program fit them.
+"""The check of a program's classes against the schemas in the journal, and the recording of new schemas.
 
-A program is held against all stored forms when it starts. What a newer one has stored it need not be able to read,
-since releases roll back, too, but must not misread. So it is with what the methods of entities take, give and publish,
-which another release reads as well.
+``actorkit.serialization.schemas`` compares two schemas. This module decides which comparisons must succeed. (The
+journal's tables, ``EventForm`` and the CLI call a schema a *form*.)
 
-To tell *newer* from *forgotten*, the journal numbers programs in the order of their first start, by a digest of all
-that they declare, and each form has the number of the program that has stored it first. A program that is known already
-tolerates what came with later numbers; one that is new has to fit everything. A new program also has to fit the
-pending messages and reminders. For that check, a change of commands alone makes a program new.
+A starting program is checked against every stored schema. It must be able to read the events of earlier releases. It
+need not be able to read those of a newer release, because deployments can be rolled back, but it must not misread them.
+The same holds for the arguments, replies and published values of methods, which other releases also read.
+
+To distinguish a class that was forgotten from one that a newer release added, the journal numbers releases in the order
+of their first start. A release is identified by a digest of its declarations, and each schema has the number of the
+release that first stored it. A known release tolerates schemas with higher numbers. An unknown release must be
+compatible with all schemas, and with the pending messages and reminders. For that last check, a change to the commands
+alone makes a release unknown.
 """
 
 from __future__ import annotations
@@ -18,23 +22,24 @@ from math import inf
 from typing import Final, TypeAlias
 
 from actorkit.errors import DeclarationError, EventMismatch
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
 from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.pending import check_pending, commands_digest
-from actorkit.serialization.schemas import incompatibilities, left_out
+from actorkit.serialization.schemas import defaulted_fields, incompatibilities
 
 __all__ = ["MODULE", "KnownSchemas", "modules_of", "read_forms"]
 
-_SENT: Final = 0
-"""The version of forms that are no event's, but those of a method; events begin with 1."""
+_METHOD_VERSION: Final = 0
+"""The version number that marks the schema of a method. Event versions start at 1."""
 MODULE: Final = "."
-"""Stands for a method's name where the form names the module of the class, for tools that look at entities later."""
+"""The name of a pseudo-schema whose text is the module of the entity class. Tools use it to find the class."""
 _RUN_BEGAN: Final = "Began"
 """The first event of every run, which marks a stored type as a workflow."""
 
 Problem: TypeAlias = tuple[str, str]
-"""A mismatch, and what to do about it."""
+"""The description of an incompatibility, and advice on how to fix it."""
 
 _NO_CLASS = (
     "If the class was renamed, keep the stored name: class ...(PersistentActor[...], name={type!r}). If its module is "
@@ -61,46 +66,46 @@ _LACKING = (
 
 
 class KnownSchemas:
-    """The stored forms, as of the start, and those of this program that are not among them yet."""
+    """The schemas that the journal had when this node started, and the program's schemas that it does not have yet."""
 
     def __init__(self, stored: Iterable[EventForm] = (), release: int = 0) -> None:
         self.unstored: dict[str, dict[str, EventForm]] = {}
-        """The forms that are not stored yet, by entity type and event; mostly empty."""
+        """The schemas that are not stored yet, by entity type and event name. It is usually empty."""
         self.downcast: dict[tuple[str, str], list[str]] = {}
-        """The forms in which earlier releases have stored the events that are downcast now, by entity type and
-        event."""
+        """For each entity type and event that has a downcaster, the stored schemas of the version that it writes."""
         self._release = release
         self._stored: dict[str, list[EventForm]] = {}
-        for form in stored:
-            self._stored.setdefault(form.type, []).append(form)
+        for schema in stored:
+            self._stored.setdefault(schema.type, []).append(schema)
 
     def admit(self, entity_type: EntityType) -> None:
-        """Checks a type against what is stored before it is used. Raises ``EventMismatch``."""
+        """Check an entity type against the stored schemas before its first use. Raises ``EventMismatch``."""
         stored = self._stored.get(entity_type.name, ())
         problems, _ = _compared(stored, {entity_type.name: entity_type}, self._release)
         if problems:
             raise EventMismatch(problems)
-        known = {form[:4] for form in stored}
-        unstored = {form.event: form for form in _declared(entity_type, self._release) if form[:4] not in known}
+        known = {schema[:4] for schema in stored}
+        unstored = {schema.event: schema for schema in _declared(entity_type, self._release) if schema[:4] not in known}
         for name, event in entity_type.codec.by_name.items():
-            # What is stored in an earlier version for now has that one's form, which its own release has recorded.
+            # A downcast event is stored in an earlier version, whose schema an earlier release has recorded.
             if event.event_downcaster is not None:
                 unstored.pop(name, None)
                 written = name, event.event_downcaster[0]
-                self.downcast[entity_type.name, name] = [form.form for form in stored if form[1:3] == written]
+                self.downcast[entity_type.name, name] = [schema.form for schema in stored if schema[1:3] == written]
         if unstored:
-            self.unstored[entity_type.name] = dict(sorted(unstored.items(), key=lambda each: each[1].version != _SENT))
+            self.unstored[entity_type.name] = dict(
+                sorted(unstored.items(), key=lambda each: each[1].version != _METHOD_VERSION)
+            )
 
     def has_events(self, entity_type: str) -> bool:
-        """True if the journal had events of this type at the start."""
+        """Return whether the journal had events of this entity type when the node started."""
         return entity_type in self._stored
 
     def check_downcast(self, entity_type: str, events: Iterable[NewEvent]) -> None:
-        """Raises ``DeclarationError`` where releases that know no later version than an event is stored in would read a
-        default that is not meant."""
+        """Raise ``DeclarationError`` if a downcast event lacks a field that earlier releases would default."""
         for event in events:
-            for form in self.downcast.get((entity_type, event.type), ()):
-                fields = ", ".join(map(repr, left_out(form, event.payload)))
+            for schema in self.downcast.get((entity_type, event.type), ()):
+                fields = ", ".join(map(repr, defaulted_fields(schema, event.payload)))
                 if fields:
                     raise DeclarationError(
                         f"Event {event.type!r} cannot be stored in version {event.version}, because earlier releases "
@@ -108,50 +113,52 @@ class KnownSchemas:
                     )
 
     def of(self, entity_type: str, events: Sequence[NewEvent]) -> tuple[EventForm, ...]:
-        """The forms that are to be stored with these events: theirs, and with the first of them those of methods."""
+        """Return the unstored schemas to append with these events: those of the events, and those of all methods."""
         unstored = self.unstored.get(entity_type)
         if unstored is None or not events:
             return ()
-        # Where one kind of event is rare, every command comes here. The forms of methods are the first ones.
-        forms = {event.type: unstored[event.type] for event in events if event.type in unstored}
-        for name, form in unstored.items():
-            if form.version != _SENT:
+        # While a rare event is unstored, every command gets here, so stop early: the schemas of methods come first.
+        schemas = {event.type: unstored[event.type] for event in events if event.type in unstored}
+        for name, schema in unstored.items():
+            if schema.version != _METHOD_VERSION:
                 break
-            forms[name] = form
-        return tuple(forms.values())
+            schemas[name] = schema
+        return tuple(schemas.values())
 
     def mark_stored(self, append: Append) -> None:
-        """Notes that the forms of an append are stored."""
-        for form in append.forms:
-            unstored = self.unstored.get(form.type)
+        """Record that the schemas in this append have been committed."""
+        for schema in append.forms:
+            unstored = self.unstored.get(schema.type)
             if unstored is not None:
-                unstored.pop(form.event, None)
+                unstored.pop(schema.event, None)
                 if not unstored:
-                    del self.unstored[form.type]
+                    del self.unstored[schema.type]
 
 
 async def read_forms(
     store: Store, declared: Mapping[str, EntityType | None], *, owns: bool = True, read_only: bool = False
 ) -> tuple[KnownSchemas, list[str]]:
-    """Checks a program against what the journal has; also tells what newer programs have stored that it cannot use.
+    """Check a starting program against the stored schemas, and record its release unless ``read_only`` is set.
 
-    ``declared`` has its entity types by name; ``None``: there are several of that name, and the one that is used is
-    looked at then. A program that owns no entities need not know all types. Raises ``EventMismatch`` with all that does
-    not fit.
+    ``declared`` has the program's entity types by name. ``None`` stands for a name that several classes have; the class
+    that is used is checked on first use. A program that ``owns`` no shards need not declare all stored types.
+
+    Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
+    ``EventMismatch`` with all incompatibilities.
     """
-    found = await store.read_forms()
+    found = await parts_of(store).schemas.read_schemas()
     if not owns:
-        found = StoredForms([form for form in found.forms if form.type in declared], found.releases)
-    # A program stays the same whether or not it has imported the built-in types.
+        found = StoredForms([schema for schema in found.forms if schema.type in declared], found.releases)
+    # Omit the built-in types, so that importing them does not change the digest of a program.
     types = [each for name, each in sorted(declared.items()) if each is not None and name not in BUILT_IN]
-    used = sorted(BUILT_IN.keys() & {form.type for form in found.forms})
+    used = sorted(BUILT_IN.keys() & {schema.type for schema in found.forms})
     declared = {**declared, **{name: built_in_type(name) for name in used}}
-    program = [form for entity_type in types for form in _declared(entity_type, 0)]
+    program = [schema for entity_type in types for schema in _declared(entity_type, 0)]
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
-    # Entries are "events:commands"; earlier versions of actorkit wrote "events" alone.
+    # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
     release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
     retired = await _retired_workflows(store, found.forms, declared)
-    needed = [form for form in found.forms if form.type not in retired]
+    needed = [schema for schema in found.forms if schema.type not in retired]
     problems, newer = _compared(needed, declared, inf if release is None else release)
     if problems:
         raise EventMismatch(problems)
@@ -159,46 +166,46 @@ async def read_forms(
     if entry not in found.releases and (owns or release is None):
         if owns and found.releases:
             await check_pending(store, declared)
-        number = len(found.releases) + 1 if read_only else await store.enter_release(entry)
+        number = len(found.releases) + 1 if read_only else await parts_of(store).schemas.register_release(entry)
         release = number if release is None else release
     assert release is not None
     return KnownSchemas(found.forms, release), newer
 
 
-async def _retired_workflows(store: Store, forms: Iterable[EventForm], declared: Container[str]) -> set[str]:
-    """The workflows that the program lacks and needs no code for, because retention has removed all their runs."""
-    lacking = sorted({form.type for form in forms if form.event == _RUN_BEGAN and form.type not in declared})
+async def _retired_workflows(store: Store, schemas: Iterable[EventForm], declared: Container[str]) -> set[str]:
+    """Return the stored workflows that the program lacks and does not need, because retention removed all runs."""
+    lacking = sorted({schema.type for schema in schemas if schema.event == _RUN_BEGAN and schema.type not in declared})
     return {type for type in lacking if not await store.streams(type, after="", limit=1)}
 
 
 def _declared(entity_type: EntityType, release: int) -> list[EventForm]:
-    """The forms of a type, as this program stores them."""
+    """Return the schemas that this program would store for an entity type, marked with the number ``release``."""
     versions = {name: event.event_version for name, event in entity_type.codec.by_name.items()}
-    forms = dict(entity_type.encoded_schemas)
+    schemas = dict(entity_type.encoded_schemas)
     if entity_type.cls.__module__ != "__main__":
-        # That would be another program when it is imported.
-        forms[MODULE] = entity_type.cls.__module__
+        # ``__main__`` is not recorded, because a tool that imported it would get its own main module.
+        schemas[MODULE] = entity_type.cls.__module__
     return [
-        EventForm(entity_type.name, name, versions.get(name, _SENT), form, release)
-        for name, form in sorted(forms.items())
+        EventForm(entity_type.name, name, versions.get(name, _METHOD_VERSION), schema, release)
+        for name, schema in sorted(schemas.items())
     ]
 
 
 def modules_of(type: str, stored: StoredForms) -> list[str]:
-    """The modules that have had the class of an entity type, the newest first."""
-    found = [form for form in stored.forms if (form.type, form.event) == (type, MODULE)]
-    return [form.form for form in sorted(found, key=lambda form: -form.release)]
+    """Return the names of the modules that have declared an entity type's class, newest first."""
+    found = [schema for schema in stored.forms if (schema.type, schema.event) == (type, MODULE)]
+    return [schema.form for schema in sorted(found, key=lambda schema: -schema.release)]
 
 
 def _compared(
     stored: Iterable[EventForm], declared: Mapping[str, EntityType | None], release: float
 ) -> tuple[list[Problem], list[str]]:
-    """Lists what does not fit, and what does not although it need not, since a newer program has stored it."""
+    """Return the incompatibilities that prevent a start, and the tolerable ones that come from newer releases."""
     problems: dict[Problem, None] = {}
     newer: dict[str, None] = {}
-    for form in stored:
-        for what, advice, misread in _problems(form, declared):
-            if misread or (advice and form.release <= release):
+    for schema in stored:
+        for what, advice, misread in _problems(schema, declared):
+            if misread or (advice and schema.release <= release):
                 problems[what, advice] = None
             else:
                 newer[what] = None
@@ -206,14 +213,16 @@ def _compared(
 
 
 def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> Iterator[tuple[str, str, bool]]:
-    """Says why what has a form cannot be used, and whether it would be misread. Without advice: it is surely newer than
-    the program."""
-    type, name, version, form, _ = stored
-    if version == _SENT:
+    """Yield each incompatibility with a stored schema: a description, advice, and whether data would be misread.
+
+    The advice is empty if the schema is certainly newer than the program.
+    """
+    type, name, version, schema, _ = stored
+    if version == _METHOD_VERSION:
         entity_type = declared.get(type)
         own = None if entity_type is None else entity_type.forms.get(name)
-        for field, why, lacking, misread in () if own is None else incompatibilities(own, form):
-            # Those who send leave nothing out, and defaults in what is sent are as good as nothing.
+        for field, why, lacking, misread in () if own is None else incompatibilities(own, schema):
+            # A sender never omits an argument, so a field that the stored schema lacks is harmless.
             if misread and not lacking:
                 yield f"{type}{name}, {field!r}: {why}", _MISREAD.format(type=type, name=name), True
         return
@@ -236,8 +245,8 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
         if missing is not None:
             advice = f"declare @upcasts({event.__name__}, version={missing})"
             yield f"{what}: there is no upcaster from version {missing}", advice, False
-    elif form != entity_type.encoded_schemas[name]:
-        for field, why, lacking, misread in incompatibilities(entity_type.forms[name], form):
+    elif schema != entity_type.encoded_schemas[name]:
+        for field, why, lacking, misread in incompatibilities(entity_type.forms[name], schema):
             advice = _LACKING if lacking else _UNREADABLE
             advice = advice.format(event=event.__name__, old=version, new=version + 1)
             yield f"{what}, field {field!r}: {why}", advice, misread

@@ -1,7 +1,7 @@
-"""Published values: each is a function of an entity's state, declared in the class, whose value the read model holds.
+"""``@published``: declares a function of an entity's state whose value the read model replicates to all nodes.
 
-The declared type of the value says how it travels between nodes: as MessagePack, checked against the type by whoever
-reads it. The class definition refuses a type that has no such form.
+The value is sent as MessagePack, and each receiver checks it against the method's return type. A return type that
+cannot be serialized is rejected when the class is defined.
 """
 
 from __future__ import annotations
@@ -24,26 +24,27 @@ from actorkit.serialization.signatures import hints_of
 __all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
-"""The most that one published value takes as MessagePack, in a cluster or not: every node holds all of them, several
-travel together, and none may hold up the others. (With its stamp it has 64 KiB.)"""
+"""The maximum encoded size of a published value: 64 KiB, less room for its value version. It also applies to a single
+node. The limit is low because every node holds all values, and a large one would delay the others in its batch.
+"""
 
 A = TypeVar("A")
 R = TypeVar("R")
 
 _VERSION_MAX: Final = 0xFFFF
-"""A stamp has two bytes for it."""
+"""The highest view version. A replicated value has two bytes for it."""
 
 
 class Shown(msgspec.Struct, frozen=True):
-    """A value that an entity publishes."""
+    """A value that an entity publishes, as an object and in encoded form."""
 
     value: Any
     data: bytes
-    """The value's bytes, as they travel."""
+    """The value as MessagePack, for replication."""
 
 
 class Published(Generic[A, R]):
-    """The mark that ``@published`` leaves in the class: a function of the state whose value the read model holds."""
+    """The class attribute that ``@published`` creates: the method, with its view version, value type and indexes."""
 
     def __init__(self, function: Callable[[Any], Any], *, version: int = 1, indexes: Sequence[Index] = ()) -> None:
         if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
@@ -68,7 +69,7 @@ class Published(Generic[A, R]):
         self.type: Any = None
         """The declared type of the value, without ``None``; known once the class has been defined."""
         self.indexed = NOTHING_INDEXED
-        """The fields by which the read model finds entries; known once the class has been defined."""
+        """The indexes of the view; known once the class has been defined."""
         self._indexes = tuple(indexes)
         self._encoding: Encoding
         self.__doc__ = function.__doc__
@@ -78,18 +79,19 @@ class Published(Generic[A, R]):
         self.name = name
 
     def declare(self, cls: type[Any], namespace: Mapping[str, Any]) -> None:
-        """Takes the type of the value from the method's annotation. Raises ``DeclarationError`` where it cannot."""
+        """Read the value's type from the return annotation. Raises ``DeclarationError`` for a bad type or index."""
         where = f"{cls.__qualname__}.{self.name}"
         self.type = _declared_type(where, self.function, namespace)
         self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized")
         self.indexed = declared_indexes(where, self.type, self._indexes)
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
-        """Returns what the actor publishes now; ``None``: nothing.
+        """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.
 
-        Its value is read from what travels to other nodes: it is the same on each of them, and shares nothing with the
-        state. Raises ``TypeError`` where it is too large, has no form in MessagePack, or would come back as another
-        value; ``strictly`` also for an equal one of another class, which takes as long as a command.
+        The returned value is decoded from its bytes, so it is the same on every node and shares nothing with the state.
+        Raises ``TypeError`` if it is too large, cannot be serialized, or would be read back as a different value.
+        ``strictly`` also rejects a value that is read back equal but with another class, which costs as much as a
+        command.
         """
         value = self.function(actor)
         if value is None:
@@ -98,23 +100,23 @@ class Published(Generic[A, R]):
         try:
             data = encoding.encode(value)
             shown = encoding.decode(data)
-            comes_back = not strictly and bool(shown == value)
+            round_trips = not strictly and bool(shown == value)
         except (*UNDECODABLE, TypeError, ValueError, OverflowError):
-            data, shown, comes_back = b"", None, False
-        if not comes_back:
-            # This takes longer, knows values that do not even equal themselves, and says what is to blame.
+            data, shown, round_trips = b"", None, False
+        if not round_trips:
+            # The full check is slower, but it accepts NaN and names the offending field.
             data, shown = encoding.store(value, f"the published value of {self.name}")
         if len(data) > PUBLISHED_MAX_BYTES:
             check_size(f"the published value of {self.name}", data, PUBLISHED_MAX_BYTES)
         return Shown(shown, data)
 
     def value(self, actor: Any) -> Any:
-        """Returns the value of what is ``shown``."""
+        """Return the value that ``actor`` publishes, or ``None``. This is ``shown`` without the bytes."""
         shown = self.shown(actor)
         return None if shown is None else shown.value
 
     def decode(self, data: bytes) -> R:
-        """The value that travels as these bytes. Raises ``ValueError`` where they are none of the declared type."""
+        """Decode a published value from another node. Raises ``ValueError`` if it is not of the declared type."""
         try:
             value: R = self._encoding.decode(data)
             return value
@@ -123,11 +125,11 @@ class Published(Generic[A, R]):
 
     @property
     def depends_on_schema(self) -> bool:
-        """See ``Encoding``."""
+        """Whether a release that declares another type could misread the encoded value."""
         return self._encoding.depends_on_schema
 
     def as_record(self) -> type[msgspec.Struct]:
-        """All that is published: as ``Signature.as_record`` of a method without arguments."""
+        """Return a struct class with the value's type in a field named ``return``, for building a schema."""
         return msgspec.defstruct(self.name, [("return", storable(self.type))])
 
 
@@ -140,7 +142,7 @@ def published(
 def published(
     function: Callable[[Any], Any] | None = None, /, *, version: int = 1, indexes: Sequence[Index] = ()
 ) -> Any:
-    """Declares an entity method whose value is replicated to the read model of every node.
+    """Declare an entity method whose value is replicated to the read model of every node.
 
     After each commit, `ActorSystem.view` shows the method's value under the entity's id. `None` removes the entry. The
     method takes no arguments, has a return annotation, and depends only on `self.state`, `self.version` and

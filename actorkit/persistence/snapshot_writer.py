@@ -1,9 +1,8 @@
-"""Makes snapshots, and stores them beside the traffic (a shell): one at a time, never in the way of commands.
+"""Makes snapshots, and stores them in the background, one at a time, so that they do not delay commands.
 
-Snapshots are expendable, so everything here may fail: it is counted and logged, and nobody waits for it. Only a failure
-after which the journal cannot be relied on goes on to ``fatal``, like one of an append.
-
-What is wrong with one snapshot is mostly wrong with all of an entity type: that is said once.
+Snapshots are expendable. A failure is counted and logged, and no caller waits for the result. Only ``JournalFailed``,
+after which the journal cannot be trusted, is passed to ``fatal``. A fault in one snapshot usually affects all entities
+of the type, so each kind of fault is logged once.
 """
 
 from __future__ import annotations
@@ -22,18 +21,19 @@ from actorkit.persistence.snapshots import OTHER_CODE, encode_snapshot
 
 __all__ = ["SnapshotWriter"]
 
-_SAID_MAX: Final = 1_000
-"""Kinds of faults that are logged in the life of a process."""
+_LOGGED_MAX: Final = 1_000
+"""The maximum number of distinct snapshot faults that one process logs."""
 _PAUSE_TIMES: Final = 10
 _PAUSE_MAX_S: Final = 0.5
-"""The pause after a snapshot where no other entity's waits: a multiple of the time that it took, up to a limit. A busy
-entity would otherwise have one stored all the time, and in SQLite its own appends wait for that."""
+"""The longest pause after storing a snapshot, if no other entity has one waiting. The pause is ``_PAUSE_TIMES`` the
+duration of the write. Without it a busy entity would write snapshots constantly, which in SQLite delays its appends.
+"""
 
 _log = structlog.get_logger("actorkit.persistence")
 
 
 class SnapshotWriter:
-    """Holds at most one waiting snapshot for each stream: a newer one replaces it."""
+    """The queue of snapshots to store, and its task. A newer snapshot of a stream replaces one that is waiting."""
 
     def __init__(
         self, store: SnapshotStore, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]
@@ -47,37 +47,36 @@ class SnapshotWriter:
         self._saving = ""
         """The stream whose snapshot is being stored."""
         self._is_discarded = False
-        self._said: set[tuple[str, str]] = set()
+        self._logged: set[tuple[str, str]] = set()
         self.saved = 0
         self.failed = 0
 
     def make(
         self, entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
     ) -> StoredSnapshot | None:
-        """Makes a snapshot, as ``encode_snapshot`` does; ``None`` where that cannot be, which costs a slower recovery
-        and never a command."""
+        """Call ``encode_snapshot``, but log a failure and return ``None``: a snapshot must never fail a command."""
         try:
             return encode_snapshot(entity_type, stream, sequence, time_us, event, state)
-        except Exception as error:  # noqa: BLE001 - states hold whatever their authors put into them
+        except Exception as error:  # noqa: BLE001 - a state's own code may raise anything
             why = str(error) or repr(error)
-            # The name of the field; what it holds differs from entity to entity.
+            # Identify the fault by the field's name, because the value in the message differs between entities.
             if self._is_new(entity_type, why.partition(" is ")[0]):
                 _log.warning("entity.no_snapshot", entity=stream, why=f"{entity_type.state.__qualname__}: {why}")
             return None
 
     def ignored(self, entity_type: EntityType, stream: str, sequence: int, why: str) -> None:
-        """Logs that a stored snapshot was not used."""
+        """Log that a stored snapshot was not used."""
         if why != OTHER_CODE or self._is_new(entity_type, why):
             _log.warning("entity.snapshot_ignored", entity=stream, sequence=sequence, why=why)
 
     def _is_new(self, entity_type: EntityType, fault: str) -> bool:
-        known = len(self._said)
-        if known < _SAID_MAX:
-            self._said.add((entity_type.name, fault))
-        return len(self._said) > known
+        known = len(self._logged)
+        if known < _LOGGED_MAX:
+            self._logged.add((entity_type.name, fault))
+        return len(self._logged) > known
 
     def save(self, snapshot: StoredSnapshot) -> None:
-        """Takes a snapshot whose event is durable."""
+        """Queue a snapshot for storing. Its last event must already be durable."""
         self._waiting[snapshot.stream] = snapshot
         if len(self._waiting) > self._waiting_max:
             self._waiting.popitem(last=False)
@@ -85,12 +84,12 @@ class SnapshotWriter:
             self._task = asyncio.get_running_loop().create_task(self._save_all(), name="actorkit.snapshots")
 
     def discard(self, stream: str) -> None:
-        """Keeps the snapshots that were taken so far from outliving the deletion of their entity."""
+        """Drop the snapshots of a deleted entity: the one that is waiting, and the one that is being stored."""
         self._waiting.pop(stream, None)
         self._is_discarded |= stream == self._saving
 
     async def close(self) -> None:
-        """Ends at once; what waits is dropped."""
+        """Stop at once, and drop the snapshots that are waiting."""
         self._waiting.clear()
         if self._task is not None:
             self._task.cancel()

@@ -1,9 +1,9 @@
-"""Snapshots: an entity's state as bytes, to make recovery short. Always expendable, never trusted blindly.
+"""The encoding and validation of snapshots, which store an entity's state to shorten its recovery.
 
-A snapshot gives what the events give, or there is none. When it is made it is read again and compared with the state.
-It names the event that it was taken after (by a digest of the whole record, so that a journal which has gone another
-way is noticed) and the code that has made the state (``fingerprint``), and carries a checksum. Whatever does not fit is
-ignored, and recovery takes an older one or none.
+A snapshot is used only if it gives the same state as replaying the events. When it is made, it is decoded again and
+compared with the state. It carries a checksum, the ``fingerprint`` of the code that built the state, and a digest of
+the record of its last event, which reveals a journal that was restored and has diverged since. A snapshot that fails
+any check is ignored, and recovery uses an older one or replays all events.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
 OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
-"""The reason for ignoring a snapshot that was right under an earlier release."""
+"""The reason for ignoring a snapshot that was valid under an earlier release."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
 UNFIT: Final = "undecodable"
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
-    """The content of the stored bytes after their checksum."""
+    """The part of a stored snapshot that follows its checksum. ``event`` and ``code`` are digests."""
 
     format: int
     event: bytes
@@ -58,12 +58,12 @@ _FORMAT = 1
 
 
 def event_digest(event: Recorded) -> bytes:
-    """The identity of one event: equal only for the same event with the same cause, time and epoch."""
+    """Return a digest that identifies one stored event, including its metadata, time and epoch."""
     return _digest(event, event.sequence, event)
 
 
 def append_digest(append: Append) -> bytes:
-    """The digest of the last event of an append, as ``event_digest`` gives it once it is stored."""
+    """Return the ``event_digest`` that the last event of this append will have once it is stored."""
     return _digest(append, append.expected + len(append.events), append.events[-1])
 
 
@@ -73,7 +73,7 @@ def _digest(of: Recorded | Append, sequence: int, event: Recorded | NewEvent) ->
 
 
 def encode_state(state: Any) -> bytes:
-    """Encodes a state. Raises ``ValueError``, with the name of the field, where it cannot."""
+    """Encode an entity's state. Raises ``ValueError``, naming the field, if it cannot be serialized."""
     try:
         return encoder_of(state.__class__)(state)
     except Exception as error:
@@ -84,13 +84,13 @@ def _unencodable_field(state: Any) -> str:
     for name in state.__struct_fields__:
         try:
             _encoder.encode(getattr(state, name))
-        except Exception:  # noqa: BLE001 - that is the question
+        except Exception:  # noqa: BLE001 - any failure identifies the field
             return str(name)
     return "it"
 
 
 def not_given_again(state: Any, encoded: bytes) -> str | None:
-    """Says which part of the state its bytes do not give again; ``None``: they give all of it."""
+    """Describe how the state decoded from ``encoded`` would differ from ``state``; ``None`` if it would not."""
     return find_alteration(
         state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)
     ) or find_shared_object(state)
@@ -99,10 +99,10 @@ def not_given_again(state: Any, encoded: bytes) -> str | None:
 def encode_snapshot(
     entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
 ) -> StoredSnapshot:
-    """Encodes a snapshot; ``event`` is the digest of the event with this sequence.
+    """Encode a snapshot of ``state`` at the version ``sequence``. ``event`` is the digest of that version's event.
 
-    Raises ``ValueError`` where the state cannot be encoded or would come back as another one, and whatever comparing it
-    raises.
+    Raises ``ValueError`` if the state does not survive the round trip. Exceptions from the state's ``__eq__``
+    propagate.
     """
     encoded = encode_state(state)
     why = not_given_again(state, encoded)
@@ -114,7 +114,7 @@ def encode_snapshot(
 
 
 def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
-    """The state in a snapshot, or why it is not usable. ``event`` is the one that the journal has in its place."""
+    """Return the state in a snapshot, or the reason why it is unusable. ``event`` is the record at its version."""
     checksum, body = stored.payload[:_CHECKSUM_BYTES], stored.payload[_CHECKSUM_BYTES:]
     if blake2b(body, digest_size=_CHECKSUM_BYTES).digest() != checksum:
         return "corrupt"
@@ -132,9 +132,9 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:
-    """The sequence at which the next snapshot is due, after one of this size at this sequence.
+    """Return the version at which the next snapshot is due, after one of ``size_bytes`` at the version ``sequence``.
 
-    A snapshot costs time in proportion to its size. Waiting for ``size / 100`` events at least keeps that cost per
-    event bounded, however large the state grows. ``every_events`` of 0: never.
+    A snapshot takes time in proportion to its size. Waiting for at least ``size_bytes / 100`` events bounds that cost
+    per event, however large the state grows. If ``every_events`` is 0, no snapshot is ever due.
     """
     return sequence + max(every_events, size_bytes // _BYTES_PER_EVENT) if every_events else _NEVER

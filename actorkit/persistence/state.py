@@ -1,4 +1,4 @@
-"""State: what all events of an entity add up to, and how each of them changes it."""
+"""The base class of entity states, and ``@applies``, which declares how each event changes a state."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class State(msgspec.Struct):
 
 
 def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E], None]]:
-    """Marks the method of a `State` that applies events of one class.
+    """Mark the method of a `State` that applies events of one class.
 
     Args:
         event: The event class.
@@ -85,7 +85,7 @@ def applies(event: type[E]) -> Callable[[Callable[[S, E], None]], Callable[[S, E
 
 
 def _check(function: Callable[..., Any]) -> None:
-    """Raises ``DeclarationError`` for a method that waits, or that returns something, which nobody would get."""
+    """Raise ``DeclarationError`` if an ``@applies`` method is async, is a generator, or returns a value."""
     name = getattr(function, "__qualname__", repr(function))
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise DeclarationError(
@@ -94,7 +94,7 @@ def _check(function: Callable[..., Any]) -> None:
     try:
         tree = ast.parse(dedent(inspect.getsource(function)))
     except (OSError, TypeError, SyntaxError, ValueError):
-        # Without its source it is found out when the event is emitted.
+        # Without the source, a returned value is detected only when the event is emitted.
         return
     if any(map(_returns_something, _statements(tree))):
         raise DeclarationError(
@@ -110,7 +110,7 @@ def _returns_something(node: ast.AST) -> bool:
 
 
 def _statements(tree: ast.Module) -> Iterator[ast.AST]:
-    """Everything in the one function of a module, without the functions in it."""
+    """Yield the AST nodes in the body of the function in ``tree``, without entering nested functions or classes."""
     left: list[ast.AST] = [
         statement for function in tree.body if isinstance(function, ast.FunctionDef) for statement in function.body
     ]

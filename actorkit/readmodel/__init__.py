@@ -1,6 +1,29 @@
 """The read model: the published values of all entities, replicated to the memory of every node.
 
 Applications read it through a `View`, query it with conditions such as `before`, and follow it with `Changes`.
+Contributors should start reading at ``read_model``, which connects the other modules.
+
+Reading on one node:
+
+- ``view``, ``changes`` and ``conditions``: the public API.
+- ``tables``: one map for each ``@published`` method, and the decoding of values from other nodes.
+- ``lww_map``: the last-writer-wins map behind a view. ``value_versions`` decides which value is the last.
+- ``index`` and ``ordered``: the indexes behind ``View.find``.
+- ``change_log``: the order of changes behind ``View.changes``.
+
+Replication between nodes:
+
+- ``documents``: the replicated values of one shard, as a CRDT document with a single writer.
+- ``catalog``: this node's document of each shard, and how stale it may be.
+- ``anti_entropy`` and ``messages``: the protocol that exchanges documents, without I/O.
+- ``replicator``: runs that protocol with timers and remoting.
+
+Recovery:
+
+- ``catching_up``: decides what a shard's new owner must read from the journal.
+- ``journal_reader``: replays entities to compute their published values.
+
+``settings`` has ``ReadModelSettings``.
 """
 
 from actorkit.readmodel.changes import Change, Changes

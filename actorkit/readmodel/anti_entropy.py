@@ -1,12 +1,18 @@
-"""Anti-entropy: how the documents of the nodes of a cluster come to be the same (pure).
+"""The anti-entropy protocol, which makes every node's copy of each shard's document converge.
 
-Two ways, as in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987): what is new is sent to
-all others at once by the node that writes it; and in rounds each node asks some others what they have, and whoever has
-more for it, so that whatever was lost gets there all the same. What is sent is always the difference between what the
-receiver knows and what is here *now*: however many changes there are, what waits for a peer is at most a set of shards.
-One message is on its way to a peer at a time; the next one leaves when that was heard.
+It combines push and pull, as in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). A
+shard's owner *pushes* its changes to all peers at each flush. That is fast, but a push is lost if a connection breaks
+or the owner crashes. So in each round a node also *pulls*: it asks a few random peers for a digest, which lists their
+version of each shard, and requests the shards that it is behind on. Any peer can answer, since a copy is always a past
+state of the writer's document. So an update that has reached one surviving node reaches all connected nodes. The
+protocol needs no retransmission queue: after any doubt, a node drops its state about the peer and starts again from
+digests.
 
-Every method returns what is to be done, in order.
+Memory is bounded however slow a peer is. An update is computed just before it is sent, as the difference between the
+peer's version and the current document. So the backlog for a peer is a set of shards, and not a list of changes. Only
+one ``Updates`` message per peer is unacknowledged at a time.
+
+This module does no I/O. Methods return effects, which ``Replicator`` carries out in order.
 """
 
 from __future__ import annotations
@@ -27,34 +33,34 @@ from actorkit.readmodel.tables import ReadModelCounters
 __all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
 
 _DIGEST_SHARDS: Final = 8_192
-"""A message about more shards travels in parts: it must fit into a message."""
+"""The maximum number of shards in one ``Digest`` message. A larger digest is split."""
 
-_ON_ITS_WAY_S: Final = 2.0
+_PUSH_WAIT_S: Final = 2.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
-"""The most that one peer may send before it is taken. It is hardly more than the largest shard has."""
+"""The maximum size of the reassembled updates from one peer, which bounds the size of one shard's document."""
 
 _OVERHEAD_BYTES: Final = 40
-"""The most that an update takes besides its data."""
+"""An upper bound on the encoded size of an ``Update`` without its data."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Update]).decode
 
 
 class Send(msgspec.Struct, frozen=True):
-    """A message to send. If that cannot be done, call ``lost_contact``."""
+    """An instruction to send a message to a peer. If sending fails, call ``AntiEntropy.lost_contact``."""
 
     address: str
     message: Message
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """Values that are new here, by key."""
+    """An instruction to show values that have arrived from a peer in the local views. ``values`` is by key."""
 
     values: Mapping[str, bytes]
 
 
 class Discarded(msgspec.Struct, frozen=True):
-    """A peer has sent what was thrown away."""
+    """A report, for the log, that a message from the peer at ``address`` was unusable and has been discarded."""
 
     address: str
     why: str
@@ -64,29 +70,29 @@ Effect: TypeAlias = Send | Changed | Discarded
 
 
 class _PeerProgress:
-    """Knowledge of another node, and what is on its way there and here."""
+    """The state of the exchange with one peer, in both directions."""
 
-    __slots__ = ("arrived", "asked_s", "begin", "has_answered", "leaving", "number", "pending", "sent_s")
+    __slots__ = ("asked_s", "begin", "has_answered", "incoming", "number", "outgoing", "pending", "sent_s")
 
     def __init__(self) -> None:
         self.has_answered = False
         """True once the peer has sent its digest."""
         self.asked_s: float | None = None
-        """The time at which the peer was asked for its digest, unless it has answered."""
+        """The time at which the peer was asked for its digest; ``None`` if no request is unanswered."""
         self.pending: dict[int, Version] = {}
-        """Shards that it lacks something of, and how much of them it has."""
+        """The shards for which the peer needs an update, each with the version that the peer has."""
         self.number = 0
         """The number of the message that the peer has not acknowledged yet; 0: none."""
         self.sent_s = 0.0
-        self.leaving = b""
-        """The updates that are on their way there, and where the piece begins that was sent last."""
+        self.outgoing = b""
+        """The encoded updates that are being sent to the peer in pieces. ``begin`` is the offset of the last piece."""
         self.begin = 0
-        self.arrived = bytearray()
-        """The pieces of updates that it has sent."""
+        self.incoming = bytearray()
+        """The pieces received from the peer so far, until the last one completes its list of updates."""
 
 
 class AntiEntropy:
-    """One node's part."""
+    """One node's state in the anti-entropy protocol."""
 
     def __init__(
         self,
@@ -104,25 +110,25 @@ class AntiEntropy:
         self._counters = counters
         self._peers: dict[str, _PeerProgress] = {}
         self._numbers = 0
-        self._news: set[int] = set()
+        self._changed: set[int] = set()
         """Shards whose documents this node has changed since the last flush."""
-        self._told: dict[int, Version] = {}
-        """The version of each shard's document that all peers were to be sent at the last flush."""
+        self._flushed: dict[int, Version] = {}
+        """The version of each shard's document at the last flush. The next push builds on that version."""
         self._wanted: dict[int, tuple[str, float]] = {}
-        """Shards that a peer was asked for, and when."""
+        """The shards that have been requested from a peer, each with the peer's address and the time of the request."""
 
     @property
     def peers(self) -> Collection[str]:
         return self._peers.keys()
 
     def expects(self, shard: int) -> bool:
-        """True if a peer has more of the shard than is here, or has not said yet what it has."""
+        """Return whether a newer document of the shard may arrive: it was requested, or a first digest is due."""
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
 
     # ---------------------------------------------------------------------------------------------------------- peers
 
     def set_peers(self, addresses: Iterable[str], now_s: float) -> list[Effect]:
-        """The other nodes. Who is new is asked what it has."""
+        """Set the addresses of the other nodes, and ask each new one for its digest."""
         wanted = set(addresses)
         for address in [address for address in self._peers if address not in wanted]:
             self.lost_contact(address)
@@ -132,31 +138,31 @@ class AntiEntropy:
         return [self._ask(address, now_s) for address in new]
 
     def lost_contact(self, address: str) -> None:
-        """Forgets what is known of a peer: what was on its way there may not have arrived."""
+        """Reset the exchange with a peer, because messages to or from it may have been lost."""
         if address in self._peers:
             self._peers[address] = _PeerProgress()
             self._wanted = {shard: asked for shard, asked in self._wanted.items() if asked[0] != address}
 
     def connected(self, address: str, now_s: float) -> list[Effect]:
-        """Starts over with a peer to which there is a new connection."""
+        """Reset the exchange with a peer after a new connection, and ask it for its digest."""
         self.lost_contact(address)
         return [self._ask(address, now_s)] if address in self._peers else []
 
     def forget(self) -> None:
-        """Drops the catalog's content, and all that is on its way from or to a peer."""
+        """Empty the catalog, and reset the exchange with every peer."""
         self._catalog.forget()
-        self._news.clear()
-        self._told.clear()
+        self._changed.clear()
+        self._flushed.clear()
         for address in self._peers:
             self.lost_contact(address)
 
     def round(self, now_s: float) -> list[Effect]:
-        """Asks some others what they have."""
+        """Start a round: reset the peers whose acknowledgement is overdue, and ask some random peers for digests."""
         since_s = now_s - self._settings.answer_timeout_s
         for address, peer in list(self._peers.items()):
             if peer.number and peer.sent_s < since_s:
                 self.lost_contact(address)
-        # Who has not answered yet is behind: more questions would only be more to be read.
+        # Skip a peer that has not answered yet. It is busy, and more requests would only add to its backlog.
         ready = [each for each, peer in self._peers.items() if peer.asked_s is None or peer.asked_s < since_s]
         effects: list[Effect] = []
         while ready and len(effects) < self._settings.round_peers:
@@ -171,37 +177,37 @@ class AntiEntropy:
     # --------------------------------------------------------------------------------------------------------- sending
 
     def changed(self, shard: int) -> None:
-        """Notes that this node has changed its document of the shard."""
-        self._news.add(shard)
+        """Record that this node has changed its document of the shard, so that the next flush pushes it."""
+        self._changed.add(shard)
 
     def flush(self, now_s: float) -> list[Effect]:
-        """Sends everybody what has changed here."""
-        for shard in sorted(self._news):
-            before = self._told.get(shard, NOTHING)
-            self._told[shard] = self._catalog.version(shard)
+        """Push the changes of this node's documents to all peers."""
+        for shard in sorted(self._changed):
+            before = self._flushed.get(shard, NOTHING)
+            self._flushed[shard] = self._catalog.version(shard)
             for peer in self._peers.values():
                 peer.pending.setdefault(shard, before)
-        self._news.clear()
+        self._changed.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
     def _send_to(self, address: str, peer: _PeerProgress, now_s: float) -> list[Effect]:
-        """The next piece of what it lacks, if it has heard the last one."""
+        """Send the next piece of the updates that a peer lacks, unless the previous piece is unacknowledged."""
         if peer.number:
             return []
         size_max = self._settings.batch_bytes
         peer.begin += size_max
-        if peer.begin >= len(peer.leaving):
-            peer.begin, peer.leaving = 0, self._missing(peer, size_max)
-            if not peer.leaving:
+        if peer.begin >= len(peer.outgoing):
+            peer.begin, peer.outgoing = 0, self._missing(peer, size_max)
+            if not peer.outgoing:
                 return []
         self._numbers += 1
         peer.number, peer.sent_s = self._numbers, now_s
         end = peer.begin + size_max
-        piece, more = peer.leaving[peer.begin : end], end < len(peer.leaving)
+        piece, more = peer.outgoing[peer.begin : end], end < len(peer.outgoing)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
     def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
-        """Encodes updates that the peer lacks: as many as fit, or a single larger one."""
+        """Encode updates that the peer lacks: as many as ``size_max`` bytes can hold, or a single larger one."""
         updates: list[Update] = []
         size = 0
         while peer.pending:
@@ -223,19 +229,19 @@ class AntiEntropy:
     # ------------------------------------------------------------------------------------------------------- receiving
 
     def take(self, address: str, message: Message, now_s: float) -> list[Effect]:
-        """Takes what another node has sent."""
+        """Handle a message from the peer at ``address``."""
         peer = self._peers.get(address)
         if peer is None:
             return []
         if message.generation != self._generation():
             return [
-                self._refused(
+                self._discard(
                     address, "the journal was restored to an earlier state after one of the two nodes had opened it"
                 )
             ]
         if isinstance(message, DigestRequest):
             answers = self._answer(address, message, now_s)
-            # Perhaps it has just heard of this node, and did not listen to what it was sent before.
+            # The peer may only just have learned of this node, and so have ignored its earlier request. Ask again.
             return answers if peer.has_answered else [*answers, *self.connected(address, now_s)]
         if isinstance(message, Digest):
             return self._take_digest(address, peer, message, now_s)
@@ -246,29 +252,35 @@ class AntiEntropy:
         peer.pending.update(message.known)
         return self._send_to(address, peer, now_s)
 
-    def _answer(self, address: str, question: DigestRequest, now_s: float) -> list[Effect]:
+    def _answer(self, address: str, request: DigestRequest, now_s: float) -> list[Effect]:
         shards = self._catalog.shards
         effects: list[Effect] = []
         for first in range(0, shards, _DIGEST_SHARDS):
             end = min(first + _DIGEST_SHARDS, shards)
             states = self._catalog.states(now_s, first, end)
-            effects.append(Send(address, Digest(self._generation(), question.asked_s, states, end < shards)))
+            effects.append(Send(address, Digest(self._generation(), request.asked_s, states, end < shards)))
         return effects
 
     def _take_digest(self, address: str, peer: _PeerProgress, digest: Digest, now_s: float) -> list[Effect]:
-        # What is missing here is most likely on its way from its writer, but not from before there was a connection.
-        patience_s = _ON_ITS_WAY_S if peer.has_answered else 0.0
-        # All that was committed before the question was on its way to the answer.
-        heard = (
-            state.shard for state in digest.states if self._catalog.heard(state, digest.asked_s, now_s, patience_s)
+        # Wait before requesting a missing update, because its writer has probably pushed it already. That does not hold
+        # for the first digest, which covers the time before the connection.
+        patience_s = _PUSH_WAIT_S if peer.has_answered else 0.0
+        # Ages count from the time of the request, which is known on this node's clock and precedes the answer.
+        behind = (
+            state.shard
+            for state in digest.states
+            if self._catalog.note_peer_version(state, digest.asked_s, now_s, patience_s)
         )
-        known = self._want(address, heard, now_s)
+        known = self._want(address, behind, now_s)
         if not digest.more:
             peer.has_answered, peer.asked_s = True, None
         return [Send(address, Want(self._generation(), 0, known))] if known else []
 
     def _want(self, address: str, shards: Iterable[int], now_s: float) -> dict[int, Version]:
-        """Chooses what the peer is to be asked for: nothing that somebody was asked for a moment ago."""
+        """Choose which of these shards to request from the peer, and return the local version of each.
+
+        A shard that was recently requested from any peer is skipped.
+        """
         since_s = now_s - self._settings.answer_timeout_s
         known: dict[int, Version] = {}
         for shard in shards:
@@ -279,30 +291,30 @@ class AntiEntropy:
 
     def _take_updates(self, address: str, peer: _PeerProgress, message: Updates, now_s: float) -> list[Effect]:
         if message.begin == 0:
-            peer.arrived.clear()
-        if message.begin != len(peer.arrived):
-            # A piece was lost: all of it comes again, once its sender is tired of waiting.
+            peer.incoming.clear()
+        if message.begin != len(peer.incoming):
+            # A piece was lost. The sender times out, and the next exchange of digests repairs the loss.
             return []
-        if len(peer.arrived) + len(message.data) > _UPDATES_MAX_BYTES:
-            return [self._refused(address, f"its data for one shard exceeds {_UPDATES_MAX_BYTES} bytes")]
-        peer.arrived += message.data
+        if len(peer.incoming) + len(message.data) > _UPDATES_MAX_BYTES:
+            return [self._discard(address, f"its data for one shard exceeds {_UPDATES_MAX_BYTES} bytes")]
+        peer.incoming += message.data
         effects: list[Effect] = []
         lacking: list[int] = []
         if not message.more:
-            self._counters.update_bytes_received += len(peer.arrived)
-            updates = _decode(peer.arrived)
+            self._counters.update_bytes_received += len(peer.incoming)
+            updates = _decode(peer.incoming)
             lacking = [update.shard for update in updates if not self._take_update(address, update, effects)]
-            peer.arrived.clear()
+            peer.incoming.clear()
         known = self._want(address, lacking, now_s)
         return [*effects, Send(address, Want(self._generation(), message.number, known))]
 
     def _take_update(self, address: str, update: Update, effects: list[Effect]) -> bool:
-        """Returns whether it could be used."""
+        """Apply one update, and extend ``effects``. Return ``False`` if the shard must be requested again."""
         self._counters.updates_received += 1
         try:
             values = self._catalog.take(update)
         except UpdateRefused as error:
-            effects.append(self._refused(address, str(error)))
+            effects.append(self._discard(address, str(error)))
             values = None
         else:
             self._counters.gaps += values is None
@@ -313,6 +325,6 @@ class AntiEntropy:
             effects.append(Changed(values))
         return True
 
-    def _refused(self, address: str, why: str) -> Discarded:
+    def _discard(self, address: str, why: str) -> Discarded:
         self._counters.updates_refused += 1
         return Discarded(address, why)

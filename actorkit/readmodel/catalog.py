@@ -1,10 +1,10 @@
-"""Catalog: what this node has of each shard: all values, the newest document, and how old they may be.
+"""This node's replica of each shard: its encoded values, its newest document, and a bound on their staleness.
 
-A document belongs to one tenure of a shard, and its writer begins it with all that the shard's log has shown up to
-then. Hence the document of a higher epoch holds all that lower ones did, and these are dropped. Values have stamps, of
-which the greatest counts, so it does not matter in which order and how often they come, and from whom.
+A document belongs to one tenure of a shard, and its writer starts it with all values that the shard's log has produced
+until then. So a document of a higher epoch contains everything that earlier ones did, and replaces them. Each value
+carries its version and the highest version wins, so the order, number and source of updates do not matter.
 
-Pure: it is told the time, and whether a shard is owned.
+This module does no I/O. The caller supplies the time and the ownership of shards.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from typing import NamedTuple
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Version
 from actorkit.readmodel.messages import DocumentVersion
-from actorkit.readmodel.stamp import STAMP_BYTES
+from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
 
 __all__ = ["Catalog"]
 
 
 class _Claim(NamedTuple):
-    """Another node's version of a shard that is not here yet."""
+    """A version of a shard's document that a peer has reported, and that has not reached this node yet."""
 
     version: Version
     fresh_s: float
-    """The shard's ``fresh_s`` once this version is here."""
-    heard_s: float
+    """The value that ``_Replica.fresh_s`` takes when this version arrives."""
+    reported_s: float
 
 
 class _Replica:
@@ -34,10 +34,10 @@ class _Replica:
 
     def __init__(self) -> None:
         self.entries: dict[str, bytes] = {}
-        """The newest stamped value of each key, whoever has told it; deletions included."""
+        """The newest encoded value of each key, from any source, with its value version. Deletions are included."""
         self.document: Copy | None = None
         self.fresh_s = float("-inf")
-        """Everything that was committed before this time surely is here."""
+        """Every value that was committed before this time is known to be in this replica."""
         self.claim: _Claim | None = None
 
     @property
@@ -46,16 +46,18 @@ class _Replica:
 
 
 class Catalog:
-    """All shards, as one node knows them."""
+    """This node's replicas of all shards."""
 
     def __init__(self, shards: int, *, owned_since: Callable[[int], int], views: int = 0) -> None:
-        """``owned_since(shard)``: the epoch under which this node has taken it over, if it surely owns it; else 0.
-        ``views``: the digest of what this node publishes."""
+        """Create empty replicas. ``views`` is the digest of the views that this program publishes.
+
+        ``owned_since(shard)`` returns this node's tenure of the shard if it is certain to own it, and otherwise 0.
+        """
         self._shards = [_Replica() for _ in range(shards)]
         self.owned_since = owned_since
         self._views = views
         self.size_bytes = 0
-        """Keys and values."""
+        """The total size of the keys and values in all replicas."""
 
     @property
     def shards(self) -> int:
@@ -78,24 +80,29 @@ class Catalog:
         return sum(len(shard.entries) for shard in self._shards)
 
     def version(self, shard: int) -> Version:
-        """The version of the shard's newest document; ``NOTHING`` where there is none."""
+        """Return the version of this node's document of the shard, or ``NOTHING`` if it has none."""
         return self._shards[shard].version
 
     def written_here(self, shard: int) -> Document | None:
-        """The newest document, if this node writes it."""
+        """Return the shard's document if this node is its writer, and otherwise ``None``."""
         document = self._shards[shard].document
         return document if isinstance(document, Document) else None
 
     def position(self, shard: int) -> int | None:
-        """Up to where in the shard's log all is here that this node publishes; ``None``: nobody has said."""
+        """Return the position in the shard's log up to which the replica is complete, or ``None`` if that is unknown.
+
+        The position of a document is not used if its writer publishes other views than this program.
+        """
         document = self._shards[shard].document
         return None if document is None or document.views != self._views else document.position
 
     # -------------------------------------------------------------------------------------------------------- changing
 
     def begin(self, shard: int, epoch: int, position: int) -> bool:
-        """Begins this node's document of a shard whose log is known up to the position. False: a document of this or a
-        later epoch is known already."""
+        """Start this node's own document of a shard whose replica is complete up to ``position``.
+
+        Return ``False``, and do nothing, if there already is a document of this or a later epoch.
+        """
         known = self._shards[shard]
         if known.version.epoch >= epoch:
             return False
@@ -103,12 +110,12 @@ class Catalog:
         return True
 
     def forget(self) -> None:
-        """Drops all values and documents."""
+        """Drop all values and documents."""
         self._shards = [_Replica() for _ in self._shards]
         self.size_bytes = 0
 
     def put(self, shard: int, key: str, data: bytes) -> bool:
-        """Takes a value that this node has found out by itself. Returns whether others are to be told of it."""
+        """Store a value that this node has computed. Return whether it changed a document that must be pushed."""
         document = self.written_here(shard)
         if not self._keep(self._shards[shard], key, data) or document is None:
             return False
@@ -119,7 +126,7 @@ class Catalog:
         known = shard.entries.get(key)
         if known is None:
             self.size_bytes += len(key) + len(data)
-        elif data[:STAMP_BYTES] > known[:STAMP_BYTES]:
+        elif data[:VALUE_VERSION_BYTES] > known[:VALUE_VERSION_BYTES]:
             self.size_bytes += len(data) - len(known)
         else:
             return False
@@ -127,7 +134,7 @@ class Catalog:
         return True
 
     def missing(self, shard: int, known: Version) -> Update | None:
-        """Returns what somebody needs who knows so much of a shard; ``None``: nothing."""
+        """Return the update that brings a peer from the version ``known`` up to date, or ``None`` if there is none."""
         document = self._shards[shard].document
         try:
             return None if document is None else document.missing(known)
@@ -137,9 +144,9 @@ class Catalog:
             return None
 
     def take(self, update: Update) -> Mapping[str, bytes] | None:
-        """Takes what another node has sent. Returns the values that are new; ``None``: it builds on what is not here.
+        """Apply an update from a peer and return the new values, or ``None`` if an earlier update is missing.
 
-        Raises ``UpdateRefused`` where it cannot be used; what was known of the document is thrown away.
+        If the update is invalid, discard the shard's document and raise ``UpdateRefused``.
         """
         shard = self._shards[update.shard]
         here = shard.version
@@ -163,15 +170,15 @@ class Catalog:
 
     def _drop(self, shard: _Replica) -> None:
         shard.document = shard.claim = None
-        # What comes instead may show less than this one did.
+        # The replacement may be older than the discarded document, so the bound on staleness is void.
         shard.fresh_s = float("-inf")
 
     # ------------------------------------------------------------------------------------------------------- freshness
 
-    def heard(self, state: DocumentVersion, asked_s: float, now_s: float, patience_s: float) -> bool:
-        """Takes what somebody has, who knew when it was asked how old that was.
+    def note_peer_version(self, state: DocumentVersion, asked_s: float, now_s: float, patience_s: float) -> bool:
+        """Update a shard's staleness from an entry in a peer's digest, which this node requested at ``asked_s``.
 
-        Returns whether it has been missing here for so long that it has to be asked for.
+        Return whether to request the shard: there is no local document, or it has been behind for ``patience_s``.
         """
         shard = self._shards[state.shard]
         fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else float("-inf")
@@ -179,29 +186,29 @@ class Catalog:
             shard.fresh_s = max(shard.fresh_s, fresh_s)
             return False
         if shard.claim is None:
-            # The oldest one: a newer one that is never reached would be of no use.
+            # Keep the oldest claim. Under constant writes the replica might never reach the newest one.
             shard.claim = _Claim(state.version, fresh_s, now_s)
-        return shard.document is None or shard.claim.heard_s <= now_s - patience_s
+        return shard.document is None or shard.claim.reported_s <= now_s - patience_s
 
     def age_s(self, shard: int, now_s: float) -> float:
-        """The time since something may have been committed that is not shown here; infinite: nobody can say."""
+        """Return the maximum age of a commit that the shard's replica may lack; infinity if there is no bound."""
         known = self._shards[shard]
         if isinstance(known.document, Document) and self.owned_since(shard) == known.document.epoch:
             known.fresh_s = now_s
         return now_s - known.fresh_s
 
     def oldest_s(self, now_s: float) -> float:
-        """The greatest age of all shards."""
+        """Return the greatest ``age_s`` of all shards."""
         return max(self.age_s(shard, now_s) for shard in range(self.shards))
 
     def states(self, now_s: float, first: int, end: int) -> tuple[DocumentVersion, ...]:
-        """The versions here of a range of shards, in their order."""
+        """Return the digest entries for the shards in ``range(first, end)`` that have a document."""
         states: list[DocumentVersion] = []
         for shard in range(first, end):
             version = self.version(shard)
             if version != NOTHING:
                 age_s = self.age_s(shard, now_s)
-                # Rounded up: nothing is said to be newer than it is.
+                # Round up, so that a document is never reported as fresher than it is.
                 age_ms = 0 if age_s == 0.0 else -1 if age_s == float("inf") else int(age_s * 1000) + 1
                 states.append(DocumentVersion(shard, *version, age_ms))
         return tuple(states)

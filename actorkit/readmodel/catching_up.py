@@ -1,10 +1,18 @@
-"""Catching up (a shell): what is committed, and what nobody will publish here, is read from the journal.
+"""Reads from the journal the committed values that no entity will publish to the read model.
 
-- Of a shard that this process has taken over that is what its log has beyond what is shown here: the former owner may
-  have told nobody what it committed last. Where nobody can say how much is shown, all entities of the shard are read.
-- An entity that does not know what became of its last append finds out by reading the journal, and publishes what it
-  finds. Where that could not be read, the entity has left memory, and is read here.
-- Entities that need the archive are read last, and until they can be. Their shard is not caught up before that.
+**After a fail-over.** An entity publishes its value after the commit, and the value reaches other nodes later still. So
+a crashed owner may have committed events whose values no other node has seen, and an entity that gets no further call
+would stay stale forever. To close this gap, each document records the position in its shard's log up to which it is
+complete. Acquiring the shard fences the former owner, and gives the new owner the final position of the old tenure. The
+new owner replays the entities that have records between the two positions, and only then starts its own document. If it
+knows no position, it waits briefly for a peer's copy of the document, and otherwise replays every entity of the shard.
+Commands run meanwhile. A replayed value cannot overwrite a newer one, because the higher version wins.
+
+**After an append in doubt.** An entity that does not know whether its last append was committed reads the journal, and
+publishes the result. If that read fails, the entity is passivated, and this module replays it instead.
+
+**Archived events.** Entities whose events are in the archive are replayed last, and retried until they succeed. Their
+shard counts as caught up only after that.
 """
 
 from __future__ import annotations
@@ -27,7 +35,7 @@ __all__ = ["CatchingUp", "start_task"]
 _log = structlog.get_logger("actorkit.readmodel")
 _RETRY_FIRST_S: Final = 0.1
 _RETRY_MAX_S: Final = 2.0
-_LOOK_S: Final = 0.02
+_POLL_S: Final = 0.02
 _ENTITIES_AT_ONCE: Final = 8
 
 
@@ -38,7 +46,7 @@ class _TakenOver(NamedTuple):
 
 
 class CatchingUp:
-    """Everything that is still to be read: at most all shards and entities."""
+    """The shards and entities that remain to be read from the journal, and the task that reads them."""
 
     def __init__(
         self,
@@ -46,29 +54,33 @@ class CatchingUp:
         reader: JournalReader,
         *,
         position: Callable[[int], int | None],
-        may_be_told: Callable[[int], bool],
+        expects_document: Callable[[int], bool],
         caught_up: Callable[[int, int, int], None],
         wait_max_s: float,
         fatal: Callable[[JournalFailed], None],
     ) -> None:
-        """``position(shard)``: up to where others say that its log is shown here, if they do; ``may_be_told(shard)``:
-        whether they may yet do so, which is waited for up to ``wait_max_s``. ``caught_up(shard, epoch, head)``: the log
-        of a shard that was taken over is shown up to there."""
+        """Create an idle instance.
+
+        ``position(shard)`` returns the log position up to which the shard's replica is complete, or ``None``.
+        ``expects_document(shard)`` returns whether a peer may still supply that position, which is awaited for up to
+        ``wait_max_s``. ``caught_up(shard, epoch, head)`` is called when an acquired shard has been read up to ``head``.
+        """
         self._store = store
         self._reader = reader
         self._position = position
-        self._may_be_told = may_be_told
+        self._expects_document = expects_document
         self._caught_up = caught_up
         self._wait_max_s = wait_max_s
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self._shards: dict[int, _TakenOver] = {}
         self._streams: dict[str, object] = {}
-        """The streams to read, each with a mark of its latest request, which an earlier read does not satisfy."""
+        """The streams to read, each with a token of its latest request. A read that began earlier does not satisfy it.
+        """
         self._deferred: dict[int, dict[str, None]] = {}
         """The streams of each shard that need the archive, and are still to be read."""
         self.failure = ""
-        """Why the last attempt to read something failed. Empty once everything has been read."""
+        """The reason why the last read failed; empty once everything has been read."""
         self._read_to: dict[int, int] = {}
         """The position up to which each shard's log was read."""
         self._has_failed = False
@@ -76,40 +88,40 @@ class CatchingUp:
 
     @property
     def busy(self) -> bool:
-        """True if anything is still to be read."""
+        """Whether any shard or entity remains to be read."""
         return bool(self._shards or self._streams or self._deferred)
 
     @property
     def in_doubt(self) -> bool:
-        """True if an entity of this process has left memory and is still to be read."""
+        """Whether an entity that was passivated with an append in doubt remains to be read."""
         return bool(self._streams)
 
     @property
     def retried(self) -> int:
-        """The number of entities that are still to be read, if reading has failed."""
+        """The number of entities whose reads are being retried; 0 unless a read has failed."""
         return len(self._streams) + sum(map(len, self._deferred.copy().values())) if self.failure else 0
 
     @property
     def is_partial(self) -> bool:
-        """True if reading has failed, and no other node has provided the values of a shard that is still to be read."""
+        """Whether a read has failed while a shard that remains to be read has no values from any other node."""
         return bool(self.failure) and any(self._position(shard) is None for shard in self._shards)
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Notes that the shard is owned under this epoch, and that its newest record is at that position."""
+        """Start catching up on a shard that this node acquired under ``epoch``, and whose log ends at ``head``."""
         self._shards[shard] = _TakenOver(epoch, head, self._loop.time())
         self._begin()
 
     def read_entity(self, stream: str) -> None:
-        """Has the entity read as soon as that can be done."""
+        """Schedule an entity to be replayed from the journal as soon as possible."""
         self._streams[stream] = object()
         self._begin()
 
     def defer(self, stream: str) -> None:
-        """Takes an entity that was met while reading its shard, and that needs the archive."""
+        """Postpone an entity that needs the archive until the rest of its shard has been read."""
         self._deferred.setdefault(shard_of(stream, self._store.shards), {})[stream] = None
 
     def forget(self) -> None:
-        """Abandons all reading, because the journal may have lost what has been read."""
+        """Abandon all reading, because the journal may have lost events that have already been read."""
         if self._task is not None:
             self._task.cancel()
         self._task, self.failure = None, ""
@@ -130,8 +142,8 @@ class CatchingUp:
             while self.busy:
                 self._has_failed = False
                 await self._read_shards()
-                for stream, wish in list(self._streams.items()):
-                    await self._try(self._read_entity(stream, wish))
+                for stream, request in list(self._streams.items()):
+                    await self._try(self._read_entity(stream, request))
                 await self._read_deferred()
                 if self._has_failed:
                     _log.warning("readmodel.not_read", why=self.failure)
@@ -142,12 +154,12 @@ class CatchingUp:
         except JournalFailed as error:
             self._fatal(error)
         finally:
-            # At once, and not when its end is told: what is wanted in between would never be read.
+            # Clear the task here and not in a done callback. A request made in between would never be read.
             if self._task is task:
                 self._task = None
 
     async def _try(self, reading: Awaitable[object]) -> bool:
-        """Returns whether a read succeeds. One that fails holds up no other, and is tried again."""
+        """Await a read and return whether it succeeded. A failure is recorded for a retry, and stops no other read."""
         try:
             await reading
         except JournalFailed:
@@ -158,7 +170,7 @@ class CatchingUp:
         return True
 
     async def _read_deferred(self) -> None:
-        """Tries each entity once, but gives up when a whole batch fails. Those that fail go to the end of the line."""
+        """Try each deferred entity once, but stop when a whole batch fails. Failed entities move to the end."""
         for shard, streams in list(self._deferred.items()):
             untried = iter(list(streams))
             while batch := list(islice(untried, _ENTITIES_AT_ONCE)):
@@ -178,19 +190,19 @@ class CatchingUp:
         unknown: dict[int, _TakenOver] = {}
         waits = False
         for shard, taken in list(self._shards.items()):
-            position = max(self._read_to.get(shard, -1), -1 if (told := self._position(shard)) is None else told)
+            position = max(self._read_to.get(shard, -1), -1 if (known := self._position(shard)) is None else known)
             if position >= taken.head or taken.head == 0:
                 self._done(shard, taken)
             elif position >= 0:
                 await self._try(self._read_log(shard, taken, position))
-            elif self._may_be_told(shard) and self._loop.time() < taken.at_s + self._wait_max_s:
+            elif self._expects_document(shard) and self._loop.time() < taken.at_s + self._wait_max_s:
                 waits = True
             else:
                 unknown[shard] = taken
         if unknown:
             await self._try(self._read_unknown(unknown))
         elif waits:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def _read_log(self, shard: int, taken: _TakenOver, after: int) -> None:
         await self._reader.read_log(shard, after=after)
@@ -210,16 +222,16 @@ class CatchingUp:
             del self._shards[shard]
             self._caught_up(shard, taken.epoch, taken.head)
 
-    async def _read_entity(self, stream: str, wish: object) -> None:
+    async def _read_entity(self, stream: str, request: object) -> None:
         await self._reader.read_stream(stream)
-        if self._streams[stream] is wish:
+        if self._streams[stream] is request:
             del self._streams[stream]
 
 
 def start_task(
     work: Coroutine[Any, Any, None], name: str, fatal: Callable[[JournalFailed], None]
 ) -> asyncio.Task[None]:
-    """Starts a task without which the read model would grow old unnoticed: if it crashes, ``fatal`` is told."""
+    """Start a background task of the read model. A crash calls ``fatal``, since views would silently go stale."""
 
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:

@@ -1,9 +1,7 @@
-"""The order in which the keys of a map have changed last: a log of which only the newest record of each key is kept.
+"""A compacted log of the changes of a map: it keeps only the latest change of each key, in order.
 
-So it is as long as there are keys, however many changes there are, and however slow those are who read it; what a
-change costs does not depend on how many they are.
-
-Pure.
+So its size is bounded by the number of keys, however many changes there are and however slow its readers are. The cost
+of recording a change does not depend on the number of readers.
 """
 
 from __future__ import annotations
@@ -14,29 +12,29 @@ __all__ = ["ChangeLog"]
 
 
 class ChangeLog:
-    """Numbers the changes of one map, from 1 on."""
+    """Numbers the changes of one map, starting at 1, and wakes the readers that wait for the next change."""
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
-        """The number of each key's last change, the newest last."""
+        """The number of each key's latest change, in ascending order."""
         self.newest = 0
         self.closed = False
-        self._sleepers: set[Callable[[], None]] = set()
+        self._waiters: set[Callable[[], None]] = set()
 
     def note(self, key: str) -> None:
-        """Records a change of the key."""
+        """Record a change of the key."""
         self.newest += 1
         self._numbers.pop(key, None)
         self._numbers[key] = self.newest
-        if self._sleepers:
+        if self._waiters:
             self._wake()
 
     def number(self, key: str) -> int:
-        """The number of the key's last change; 0: none."""
+        """Return the number of the key's latest change, or 0 if it has not changed."""
         return self._numbers.get(key, 0)
 
     def since(self, number: int) -> list[str]:
-        """The keys that have changed after this change, in the order of their last changes."""
+        """Return the keys that have changed after change ``number``, in the order of their latest changes."""
         keys: list[str] = []
         for key in reversed(self._numbers):
             if self._numbers[key] <= number:
@@ -46,22 +44,22 @@ class ChangeLog:
         return keys
 
     def when_changed(self, wake: Callable[[], None]) -> None:
-        """Calls ``wake`` once, with the next change, or when the log is closed; at once if it is already."""
+        """Call ``wake`` once, at the next change or when the log is closed. If it is closed, call it at once."""
         if self.closed:
             wake()
         else:
-            self._sleepers.add(wake)
+            self._waiters.add(wake)
 
     def forget(self, wake: Callable[[], None]) -> None:
-        """Cancels a sleep."""
-        self._sleepers.discard(wake)
+        """Remove a callback that was registered with ``when_changed``."""
+        self._waiters.discard(wake)
 
     def close(self) -> None:
-        """Ends the log, and wakes its readers."""
+        """End the log, and wake its readers."""
         self.closed = True
         self._wake()
 
     def _wake(self) -> None:
-        sleepers, self._sleepers = self._sleepers, set()
-        for wake in sleepers:
+        waiters, self._waiters = self._waiters, set()
+        for wake in waiters:
             wake()

@@ -1,4 +1,4 @@
-"""Changes (a shell): the changes of a view as an async iterator."""
+"""The changes of a view as an async iterator."""
 
 from __future__ import annotations
 
@@ -55,24 +55,25 @@ class Changes(Generic[V]):
         self._conditions = conditions
         self._where = where
         self._log = log = values.subscribe()
-        self._release = weakref.finalize(self, values.unsubscribe)
+        self._unsubscribe = weakref.finalize(self, values.unsubscribe)
         self._awake = asyncio.Event()
         self._closed = False
         self.resumed = after is not None and 0 <= after <= log.newest
         """Whether the iterator continues from the position that was passed as `after`."""
-        self._fetched = self._told_to = after if after is not None and self.resumed else log.newest
-        tells_present = present and not self.resumed
+        self._fetched = self._yielded_to = after if after is not None and self.resumed else log.newest
+        yields_present = present and not self.resumed
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
-        passing = self._passing(self._ids) if tells_present or filtered else {}
-        self._left: deque[str] = deque(passing if tells_present else ())
-        """The ids whose newest values are told next."""
-        self._present = tells_present
-        self._told: dict[str, int] = {}
-        """Up to which change of an id its reader knows, where that is beyond ``_fetched``."""
+        matching = self._matching(self._ids) if yields_present or filtered else {}
+        self._pending: deque[str] = deque(matching if yields_present else ())
+        """The ids whose current entries will be yielded next."""
+        self._present = yields_present
+        self._yielded: dict[str, int] = {}
+        """For ids that were yielded with a change after ``_fetched``, the number of that change, to avoid a repeat."""
         self._known: set[str] | None = None
-        """The ids that the reader may know of; ``None``: it is told of all."""
+        """With a filter, the ids that the reader may hold, whose removal must be reported. ``None`` without a filter.
+        """
         if filtered:
-            self._known = set() if tells_present else {*passing, *log.since(self._fetched)}
+            self._known = set() if yields_present else {*matching, *log.since(self._fetched)}
 
     def __aiter__(self) -> Self:
         return self
@@ -84,7 +85,7 @@ class Changes(Generic[V]):
         return changes[0]
 
     async def batch(self, most: int) -> list[Change[V]]:
-        """Waits for the next change, and returns it together with those that are already available.
+        """Wait for the next change, and return it together with those that are already available.
 
         Args:
             most: The maximum number of changes, at least 1.
@@ -105,7 +106,7 @@ class Changes(Generic[V]):
         return []
 
     def ready(self, most: int) -> list[Change[V]]:
-        """Returns up to `most` changes without waiting. The list is empty if nothing has changed."""
+        """Return up to `most` changes without waiting. The list is empty if nothing has changed."""
         if most < 1:
             raise ValueError(f"The maximum size of a batch must be 1 or more, not {most}.")
         changes = self._take(most)
@@ -117,19 +118,19 @@ class Changes(Generic[V]):
     @property
     def position(self) -> int | None:
         """The position to pass as `View.changes(after=...)` in this process, or `None` during the initial entries."""
-        if not self._left:
+        if not self._pending:
             return self._fetched
-        return None if self._present else self._told_to
+        return None if self._present else self._yielded_to
 
     def close(self) -> None:
-        """Ends the iteration."""
+        """End the iteration."""
         self._closed = True
-        self._left.clear()
+        self._pending.clear()
         self._awake.set()
-        self._release()
+        self._unsubscribe()
 
     async def aclose(self) -> None:
-        """Closes it as ``close`` does, for ``contextlib.aclosing``."""
+        """End the iteration like ``close``. This method exists for ``contextlib.aclosing``."""
         self.close()
 
     async def _change(self) -> None:
@@ -141,27 +142,27 @@ class Changes(Generic[V]):
             self._log.forget(self._awake.set)
 
     def _fetch(self) -> None:
-        log, told = self._log, self._told
-        self._told_to = self._fetched
+        log, yielded = self._log, self._yielded
+        self._yielded_to = self._fetched
         self._present = False
         changed = (key for key in log.since(self._fetched) if self._ids is None or key in self._ids)
-        self._left.extend(key for key in changed if told.get(key) != log.number(key))
+        self._pending.extend(key for key in changed if yielded.get(key) != log.number(key))
         self._fetched = log.newest
-        told.clear()
+        yielded.clear()
 
     def _take(self, most: int) -> list[Change[V]]:
         changes: list[Change[V]] = []
-        while self._left and len(changes) < most:
-            ids = [self._left.popleft() for _ in range(min(len(self._left), most - len(changes)))]
+        while self._pending and len(changes) < most:
+            ids = [self._pending.popleft() for _ in range(min(len(self._pending), most - len(changes)))]
             for id in ids:
                 if (number := self._log.number(id)) > self._fetched:
-                    self._told[id] = number
-            changes += self._as_they_are(ids)
+                    self._yielded[id] = number
+            changes += self._current_changes(ids)
         return changes
 
-    def _as_they_are(self, ids: list[str]) -> Iterator[Change[V]]:
+    def _current_changes(self, ids: list[str]) -> Iterator[Change[V]]:
         known = self._known
-        entries = self._values.entries if known is None else self._passing(ids)
+        entries = self._values.entries if known is None else self._matching(ids)
         for id in ids:
             entry = entries.get(id)
             if entry is not None:
@@ -173,5 +174,5 @@ class Changes(Generic[V]):
                     known.discard(id)
                 yield Change(id, None)
 
-    def _passing(self, ids: Iterable[str] | None) -> dict[str, Entry[V]]:
+    def _matching(self, ids: Iterable[str] | None) -> dict[str, Entry[V]]:
         return self._values.find(self._conditions, where=self._where, ids=ids, limit=None).entries

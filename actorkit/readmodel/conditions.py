@@ -1,4 +1,4 @@
-"""Conditions on the ordered fields of a view, as in ``view.find(starts_at=before(noon))``. Pure."""
+"""Conditions on the ordered fields of a view, as in ``view.find(starts_at=before(noon))``."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ class Range(NamedTuple):
 
 
 def before(high: Any) -> Range:
-    """Returns a condition that matches values less than, or earlier than, `high`."""
+    """Return a condition that matches values less than, or earlier than, `high`."""
     return Range(high=high)
 
 
 def at_most(high: Any) -> Range:
-    """Returns a condition that matches values less than or equal to `high`."""
+    """Return a condition that matches values less than or equal to `high`."""
     return Range(high=high, high_included=True)
 
 
 def after(low: Any) -> Range:
-    """Returns a condition that matches values greater than, or later than, `low`."""
+    """Return a condition that matches values greater than, or later than, `low`."""
     return Range(low=low)
 
 
 def at_least(low: Any) -> Range:
-    """Returns a condition that matches values greater than or equal to `low`."""
+    """Return a condition that matches values greater than or equal to `low`."""
     return Range(low=low, low_included=True)
 
 
 def between(low: Any, high: Any) -> Range:
-    """Returns a condition that matches values from `low`, inclusive, to `high`, exclusive."""
+    """Return a condition that matches values from `low`, inclusive, to `high`, exclusive."""
     return Range(low, high, low_included=True)

@@ -1,17 +1,19 @@
-"""Documents: what one tenure of a shard publishes, and how others come to know it.
+"""The published values of one tenure of a shard, as a Yjs document that other nodes copy.
 
-A document belongs to one tenure of a shard (its epoch), so it has exactly one writer for ever. That is what makes
-pycrdt safe to use as a map: of concurrent writes of one key it would keep that of the higher client id, whatever the
-stamps are; here there are none. (Shapiro et al., "Conflict-free Replicated Data Types", 2011; the documents are Yjs's.)
+A document belongs to one tenure, identified by its epoch, so it only ever has one writer. That makes pycrdt safe to use
+as a map. It would resolve concurrent writes of a key by client id, ignoring the value versions, but there are no
+concurrent writes. (See Shapiro et al., "Conflict-free Replicated Data Types", 2011.)
 
-An update is everything that has changed since a clock, and is taken as a whole. So a copy always is what its writer had
-at some moment, and can be passed on from wherever it is. On any doubt a copy is thrown away and pulled anew.
+An update contains all changes since a given clock, and is applied as a whole. So a copy is always a past state of the
+writer's document, and any node can pass it on. A copy that may be damaged is discarded and fetched again.
 
-pycrdt keeps a trace of each value that was replaced, for ever. So a document is begun anew when these traces outnumber
-its keys, under the next ``rotation``; who has anything of an earlier one is sent all of it.
+pycrdt keeps a tombstone for each replaced value forever. When there are too many of them for the number of keys, the
+writer starts the document again under the next ``rotation``, and peers receive it in full.
 
-The empty key is the position marker: up to where in the shard's log the document shows everything that its writer
-publishes, and a digest of what that is, since another version of the program may publish something else.
+The empty key holds the position in the shard's log up to which the document is complete. It also holds a digest of the
+writer's views, because another release of the program may publish different ones.
+
+pycrdt is slow to import, so the modules that ``import actorkit`` loads must not import this one.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ __all__ = ["NOTHING", "Copy", "Document", "Update", "Version"]
 
 _ROOT: Final = "m"
 _WRITER: Final = 1
-"""The client of every document: a document has one writer, ever, so one number does for all."""
+"""The Yjs client id of every writer. One id is enough, because each document has only one writer."""
 _READER: Final = 2
-"""The client of copies, which never write. Fixed, because a random one would make runs of one seed differ."""
+"""The Yjs client id of copies, which never write. A random id would make simulations non-deterministic."""
 _MARKER: Final = ""
 _MARKING: Final = Packing(">QQ")
 _REPLACED_MIN: Final = 32
@@ -40,32 +42,32 @@ _REPLACED_PER_KEY: Final = 2
 
 
 class Version(NamedTuple):
-    """The version of a shard's document: the greater one is newer."""
+    """The version of a shard's document. Versions compare as tuples, and the greater one is newer."""
 
     epoch: int
     rotation: int
     clock: int
-    """The number of values that were written in this rotation."""
+    """The number of values that have been written in this rotation."""
 
 
 NOTHING: Final = Version(0, 0, 0)
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """The changes written into a document after one clock and up to another, as it travels."""
+    """The changes of a document between the clocks ``first`` and ``last``, as they are sent to a peer."""
 
     shard: int
     epoch: int
     rotation: int
     first: int
-    """The clock that it builds on: who has less than that cannot use it."""
+    """The clock that the update builds on. A copy with a lower clock cannot apply it."""
     last: int
     data: bytes
     """The update in Yjs's format."""
 
 
 class Copy:
-    """A document that another node writes, as far as it is known here."""
+    """The local copy of a document that another node writes."""
 
     def __init__(self, shard: int, epoch: int, client: int = _READER) -> None:
         self.shard = shard
@@ -73,11 +75,11 @@ class Copy:
         self.rotation: int = 0
         self.clock: int = 0
         self.position = 0
-        """Up to where in the shard's log it shows everything of ``views``."""
+        """The position in the shard's log up to which the document is complete, for the views with digest ``views``."""
         self.views = 0
         self._client = client
         self._latest: Update | None = None
-        """The update that was asked for last: many peers ask for the same."""
+        """The last update that was computed. It is cached because many peers need the same one."""
         self._changes: dict[str, Any] = {}
 
     def _renew(self) -> None:
@@ -86,41 +88,43 @@ class Copy:
 
     @property
     def version(self) -> Version:
-        """The version of a peer that is sent everything."""
+        """The version that a peer has after it has received all of this copy."""
         return Version(self.epoch, self.rotation, self.clock)
 
     def missing(self, known: Version) -> Update | None:
-        """Returns what somebody needs who has this much; ``None``: nothing. Raises ``UpdateRefused`` where pycrdt
-        fails."""
+        """Return the update that brings a peer from the version ``known`` up to date, or ``None`` if it is.
+
+        Raises ``UpdateRefused`` if pycrdt fails.
+        """
         if known >= self.version:
             return None
         first = known.clock if known[:2] == (self.epoch, self.rotation) else 0
         update = self._latest
         if update is None or (update.rotation, update.first, update.last) != (self.rotation, first, self.clock):
-            with _refusing(self.shard):
+            with _converting_failures(self.shard):
                 data = self._doc.get_update(_state(first))
             update = self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data)
         return update
 
     def apply(self, update: Update) -> dict[str, bytes]:
-        """Takes an update that builds on what is known. Returns the values that it brings.
+        """Apply an update that builds on this copy's version, and return the values that it changed.
 
-        Raises ``UpdateRefused`` where it is not what the writer has written: then nobody knows what this copy is now.
+        Raises ``UpdateRefused`` if the update is damaged or incomplete. The copy must then be discarded.
         """
         if update.rotation != self.rotation or not self.clock:
             self._renew()
             changes = self._changes = {}
 
             def note(event: Any) -> None:
-                # It knows nothing of this copy, which so is freed at once when it is thrown away.
+                # The callback must not refer to ``self``, so that a discarded copy is freed at once.
                 changes.update(event.keys)
 
             self._map.observe(note)
-        with _refusing(self.shard):
+        with _converting_failures(self.shard):
             self._doc.apply_update(update.data)
             if self._doc.get_state() != _state(update.last):
                 raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
-            # pycrdt gives them in another order each time, and runs of one seed would differ.
+            # Sort the keys: pycrdt's order varies, which would make simulations non-deterministic.
             values = {key: bytes(self._changes[key]["newValue"]) for key in sorted(self._changes)}
         self._changes.clear()
         self.rotation, self.clock = update.rotation, update.last
@@ -131,14 +135,16 @@ class Copy:
 
 
 class Document(Copy):
-    """A document that is written here, and only here.
+    """A document that this node writes.
 
-    What has changed is written when somebody is to be told: of each key the newest value, and nothing for nobody.
+    Changes are written to pycrdt only when a peer needs an update, and then only the newest value of each key.
     """
 
     def __init__(self, shard: int, epoch: int, entries: Mapping[str, bytes], *, position: int, views: int = 0) -> None:
-        """``entries``: the shard's stamped values by key, always current; of these views they show its log up to
-        ``position``."""
+        """Start a document from ``entries``, the catalog's live mapping of the shard's encoded values.
+
+        The entries are complete up to ``position`` in the shard's log, for the views with the digest ``views``.
+        """
         super().__init__(shard, epoch, _WRITER)
         self.position = position
         self.views = views
@@ -153,26 +159,26 @@ class Document(Copy):
 
     @property
     def version(self) -> Version:
-        """The version of a peer that is sent everything, or an earlier one."""
+        """The version including unwritten changes. A peer that receives everything has at least this version."""
         return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
 
     def changed(self, key: str) -> None:
-        """Notes that the key has a newer value."""
+        """Record that the value of ``key`` has changed in the entries."""
         self._unwritten[key] = None
 
     def reached(self, position: int) -> None:
-        """Notes that the entries show the shard's log up to here."""
+        """Record that the entries are complete up to ``position`` in the shard's log."""
         if position > self.position:
             self.position = position
             self._unwritten[_MARKER] = None
 
     def missing(self, known: Version) -> Update | None:
-        """Returns the same as that of a copy, with all that has changed."""
+        """Write the pending changes, and return the update for a peer at the version ``known``, if it needs one."""
         try:
             self._write()
             return super().missing(known)
         except UpdateRefused:
-            # Nobody knows what is in it now; what should be there is known.
+            # The pycrdt document may be damaged. Rebuild it from the entries.
             self._begin()
             self._write()
             return super().missing(known)
@@ -183,7 +189,7 @@ class Document(Copy):
             self._begin()
         if not self._unwritten:
             return
-        with _refusing(self.shard), self._doc.transaction():
+        with _converting_failures(self.shard), self._doc.transaction():
             for key in self._unwritten:
                 self._map[key] = self._entries[key] if key else _MARKING.pack(self.position, self.views)
         self.clock += len(self._unwritten)
@@ -191,15 +197,15 @@ class Document(Copy):
 
 
 def _state(clock: int) -> bytes:
-    """The state vector of a document that has everything before this clock."""
+    """Return the Yjs state vector of a document that has all changes before ``clock``."""
     return b"\1" + write_var_uint(_WRITER) + write_var_uint(clock) if clock else b"\0"
 
 
 @contextmanager
-def _refusing(shard: int) -> Generator[None]:
-    """Makes ``UpdateRefused`` of any failure within pycrdt, but not of a request to end that happens to be raised here.
+def _converting_failures(shard: int) -> Generator[None]:
+    """Convert any failure inside pycrdt to ``UpdateRefused``. Exceptions such as ``KeyboardInterrupt`` pass through.
 
-    Panics of Rust are no ``Exception``. Their class cannot be imported: each extension module has one of its own.
+    A Rust panic is not an ``Exception``. It is recognized by name, because each extension module has its own class.
     """
     try:
         yield

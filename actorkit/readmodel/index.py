@@ -1,24 +1,23 @@
-"""Indexes: which entries of a map have a certain value of a declared field, or one within a range.
+"""The indexes of a view, which find entries by the value of a field or by a range of values.
 
-An index by value keeps the set of keys for each value; an index by range keeps pairs of value and key in order. A
-question takes the condition that the fewest entries meet, goes through these in the order of their keys, and looks up
-the others for each. What an index costs a change of an entry is a comparison, unless the field itself has changed.
+An index by value keeps a set of keys for each value. An index by range keeps sorted pairs of value and key. A query
+picks its most selective condition, goes through the matching keys in order, and checks the other conditions for each
+key. Changing an entry costs one comparison unless an indexed field has changed.
 
-An entry lacks a field whose value is ``None``, or not of the declared type: it meets no condition on it. A time that
-was published without a zone is taken for UTC; in a question it is refused, since whoever asks may have meant another.
-
-Pure.
+A field whose value is ``None``, or not of the declared type, meets no condition. A naive datetime in a published value
+counts as UTC. A query with a naive datetime for an aware field is rejected, because the caller may mean local time.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from operator import attrgetter, itemgetter
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
@@ -28,10 +27,8 @@ __all__ = ["Entry", "Found", "Indexes"]
 
 V = TypeVar("V")
 
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND: Final = timedelta(microseconds=1)
 _SORTING: Final = 3
-"""Sorting a key takes about so many times what looking at it does."""
+"""The approximate cost of sorting one key, relative to checking one key."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -96,16 +93,16 @@ class _KeysInRange:
 
 class _FieldIndex(Protocol):
     def put(self, key: str, before: Any, after: Any) -> None:
-        """Moves an entry from the value ``before`` to ``after``; ``None``: there was or is no entry."""
+        """Update the index for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
         ...
 
     def select(self, wanted: Any) -> Selection:
-        """Raises ``TypeError`` for a condition that the field cannot meet."""
+        """Return the keys that meet the condition ``wanted``. Raises ``TypeError`` if it does not suit the field."""
         ...
 
 
 class _ByValue:
-    """Keys by value of one field."""
+    """An equality index: the set of keys for each value of one field."""
 
     def __init__(self, field: IndexedField) -> None:
         self._field = field
@@ -125,7 +122,7 @@ class _ByValue:
 
     def _value(self, shown: Any) -> Any:
         value = getattr(shown, self._name, None)
-        if not _fits(self._field, value):
+        if not _has_field_type(self._field, value):
             return None
         return _in_utc(value) if isinstance(value, datetime) else value
 
@@ -134,14 +131,14 @@ class _ByValue:
             raise TypeError(
                 f"The index on {self._field.name} does not support ranges. Declare by_range({self._field.name!r})."
             )
-        if not _fits(self._field, wanted):
-            raise TypeError(_of_another_kind(self._field, wanted))
+        if not _has_field_type(self._field, wanted):
+            raise TypeError(_describe_wrong_type(self._field, wanted))
         _check_zone(self._field, wanted)
         return self._keys.get(_in_utc(wanted) if isinstance(wanted, datetime) else wanted, _NO_KEYS)
 
 
 class _ByRange:
-    """Keys in the order of one field."""
+    """A range index: the keys, sorted by the value of one field."""
 
     def __init__(self, field: IndexedField) -> None:
         self.field = field
@@ -162,7 +159,7 @@ class _ByRange:
             self._order.add((value, key))
 
     def range_of(self, wanted: Any) -> Range:
-        """The condition in terms of what is compared. Raises ``TypeError`` where the field cannot meet it."""
+        """Convert a condition to a range of comparable values. Raises ``TypeError`` if it does not suit the field."""
         range = wanted if isinstance(wanted, Range) else Range(wanted, wanted, low_included=True, high_included=True)
         return range._replace(low=self._bound(range.low), high=self._bound(range.high))
 
@@ -182,16 +179,16 @@ class _ByRange:
             return None
         comparable = _comparable(self.field, value)
         if comparable is None:
-            raise TypeError(_of_another_kind(self.field, value))
+            raise TypeError(_describe_wrong_type(self.field, value))
         _check_zone(self.field, value)
         return comparable
 
 
 class _ByWindow:
-    """Keys in the order of the starts of their windows, apart for each length up to a power of two.
+    """An index of intervals (windows), each given by a start field and an end field, for overlap queries.
 
-    Of the windows shorter than 2**n those that end after ``low`` start after ``low - 2**n``: so what overlaps with a
-    stretch of time is found by two searches for each power.
+    Windows are grouped by length, rounded up to a power of two, and each group is sorted by start. A window shorter
+    than 2**n that ends after ``low`` starts after ``low - 2**n``. So a query needs two binary searches per group.
     """
 
     def __init__(self, start: _ByRange, end: _ByRange) -> None:
@@ -203,7 +200,7 @@ class _ByWindow:
         self._starts_by_class: dict[int, tuple[set[tuple[int, str]], Order]] = {}
 
     def refresh(self, key: str) -> None:
-        """Updates an entry that has changed, after the fields' own indexes."""
+        """Update the window of a changed entry. Call it after the indexes of the two fields have been updated."""
         start, end = self._starts.get(key), self._ends.get(key)
         new = None if start is None or end is None else (max(0, end - start).bit_length(), start)
         old = self._class_of.get(key)
@@ -224,7 +221,10 @@ class _ByWindow:
             order.add((start, key))
 
     def select(self, starts: Range, ends: Range) -> Candidates | None:
-        """All that may start and end so, and a few more; ``None`` where that would not say much."""
+        """Return a superset of the windows that start in ``starts`` and end in ``ends``.
+
+        Return ``None`` unless the query bounds the start from above and the end from below.
+        """
         if starts.high is None or ends.low is None:
             return None
         found: list[tuple[Sequence[tuple[int, str]], int, int]] = []
@@ -238,7 +238,7 @@ class _ByWindow:
 
 
 class Candidates:
-    """Keys among which are all that are looked for; those of other selections are to be asked about each."""
+    """A superset of the keys that a query matches. Each key must still be checked against all conditions."""
 
     __slots__ = ("_found",)
 
@@ -249,7 +249,7 @@ class Candidates:
         return sum(last - first for _, first, last in self._found)
 
     def steps(self) -> int:
-        """About how many it takes to go through them in order."""
+        """Estimate the cost of going through the candidates in key order, in units of one key check."""
         return _SORTING * len(self)
 
     def in_order(self) -> Sequence[str]:
@@ -257,11 +257,11 @@ class Candidates:
 
 
 def _comparable(field: IndexedField, value: Any) -> Any:
-    """The value so that it compares with all others of its field; ``None`` if it is not of the field's type."""
-    if not _fits(field, value):
+    """Convert a field's value for sorting. Return ``None`` for NaN and for a value that is not of the field's type."""
+    if not _has_field_type(field, value):
         return None
     if isinstance(value, datetime):
-        return (_in_utc(value) - _EPOCH_UTC) // _MICROSECOND
+        return to_unix_us(_in_utc(value))
     if isinstance(value, date):
         return value.toordinal()
     if isinstance(value, Decimal):
@@ -269,8 +269,8 @@ def _comparable(field: IndexedField, value: Any) -> Any:
     return None if value != value else value
 
 
-def _fits(field: IndexedField, value: Any) -> bool:
-    # A datetime is a date, too, for Python.
+def _has_field_type(field: IndexedField, value: Any) -> bool:
+    # ``datetime`` is a subclass of ``date``, but is not valid for a date field.
     return isinstance(value, field.kinds) and (not isinstance(value, datetime) or datetime in field.kinds)
 
 
@@ -279,7 +279,7 @@ def _in_utc(time: datetime) -> datetime:
 
 
 def _check_zone(field: IndexedField, asked: Any) -> None:
-    """Raises ``TypeError`` for a time without a zone where those of the field have one, and the other way round."""
+    """Raise ``TypeError`` if a query has a naive datetime for an aware field, or an aware one for a naive field."""
     if not isinstance(asked, datetime) or (asked.utcoffset() is not None) == field.zoned:
         return
     if field.zoned:
@@ -292,13 +292,13 @@ def _check_zone(field: IndexedField, asked: Any) -> None:
     )
 
 
-def _of_another_kind(field: IndexedField, value: Any) -> str:
+def _describe_wrong_type(field: IndexedField, value: Any) -> str:
     kinds = " or ".join(kind.__name__ for kind in field.kinds)
     return f"{field.name} is {kinds}, not {value!r}. Query it with a value of its own type."
 
 
 class Indexes(Generic[V]):
-    """All indexes of one map, and the order of its keys."""
+    """All indexes of one view, and the sorted list of its keys."""
 
     def __init__(self, entries: Mapping[str, Entry[V]], declared: Declared = NOTHING_INDEXED) -> None:
         self._entries = entries
@@ -312,7 +312,7 @@ class Indexes(Generic[V]):
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
-        """Moves an entry from the value ``before`` to ``after``; ``None``: there was or is no entry."""
+        """Update all indexes for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
         if before is None:
             self._order.add(key)
         elif after is None:
@@ -324,7 +324,7 @@ class Indexes(Generic[V]):
                 window.refresh(key)
 
     def _indexed_alike(self, before: V | None, after: V | None) -> bool:
-        """True if no field with an index has changed: of most changes that is so, and this is quick to find out."""
+        """Return whether all indexed fields are equal in both values. This is the fast path for most changes."""
         try:
             return bool(self._fields_of(before) == self._fields_of(after))
         except AttributeError:
@@ -338,7 +338,7 @@ class Indexes(Generic[V]):
         ids: Iterable[str] | None,
         limit: int | None,
     ) -> Found[V]:
-        """Finds entries as ``View.find`` does."""
+        """Return the entries that meet all conditions, sorted by key. ``View.find`` describes the arguments."""
         if limit is not None and limit < 0:
             raise ValueError(f"limit must be 0 or more, or None for no limit, not {limit}.")
         if isinstance(ids, str):

@@ -1,8 +1,8 @@
-"""Reads from the journal what entities publish (a shell): of all of them, or of those that a shard's log names.
+"""Computes published values by replaying entities from the journal.
 
-What entities publish while this runs wins by its newer stamp, so both may go on at the same time. An entity whose
-events or code are faulty is logged, counted and left out, because no retry can help. An entity that needs the archive
-is deferred, so that an outage of the archive holds up no other entity. An entity without events is not shown.
+Live entities can publish at the same time, because their newer values win by version. An entity whose events or code
+are faulty is logged, counted and left out, because no retry can help. An entity that needs the archive is deferred, so
+that an outage of the archive delays no other entity. An entity without events is not shown.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _RECORDS_AT_ONCE: Final = 1_000
 
 
 class JournalReader:
-    """Reads for those types that publish anything."""
+    """Replays the entities of the types that have ``@published`` methods, and publishes their values."""
 
     def __init__(
         self,
@@ -42,9 +42,11 @@ class JournalReader:
         defer: Callable[[str], None],
         skipped: Callable[[PersistenceId, str], None],
     ) -> None:
-        """``publish(shard, type, view, id, sequence, shown)`` takes what was read; ``types`` by name, and may grow.
-        ``defer(stream)`` takes an entity that needs the archive,
-        and ``skipped(entity, view)`` a value that cannot be computed."""
+        """Create a reader for ``types``, a mapping by name that may grow later.
+
+        ``publish(shard, type, view, id, sequence, shown)`` receives each computed value. ``defer(stream)`` receives
+        each entity that needs the archive, and ``skipped(entity, view)`` each value that cannot be computed.
+        """
         self._store = store
         self._types = types
         self._page_events = page_events
@@ -53,7 +55,10 @@ class JournalReader:
         self._skipped = skipped
 
     async def read_streams(self, where: Callable[[str], bool]) -> int:
-        """Reads those entities that ``where`` says, including deleted ones that a view may hold. Returns how many."""
+        """Replay every entity whose stream name satisfies ``where``, and return how many were published or deferred.
+
+        Deleted entities are included, because a view may still hold their values.
+        """
         read = 0
         for name in list(self._types):
             after = ""
@@ -67,7 +72,7 @@ class JournalReader:
         return read
 
     async def read_log(self, shard: int, *, after: int) -> None:
-        """Reads the entities that the shard's log names after a position."""
+        """Replay the entities that have records in the shard's log after the position ``after``."""
         while True:
             records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
             for stream in dict.fromkeys(record.stream for record in records if record.sequence):
@@ -85,7 +90,7 @@ class JournalReader:
             return True
 
     async def read_stream(self, stream: str) -> bool:
-        """Reads one entity. Returns whether there is something to show."""
+        """Replay one entity and publish its values. Return ``False`` if it has no events or cannot be replayed."""
         pid = PersistenceId.parse(stream)
         entity_type = self._types.get(pid.type)
         if entity_type is None:
@@ -99,16 +104,16 @@ class JournalReader:
             return False
         except JournalError:
             raise
-        except Exception as error:  # noqa: BLE001 - its constructor fails: its author's mistake
+        except Exception as error:  # noqa: BLE001 - the entity's constructor may raise anything
             self._skip(pid, entity_type.published, exc_info=error)
             return False
         if past.version == 0:
-            # Nothing but the outcome of a command without events is stored.
+            # The stream has only outcomes of commands that emitted no events.
             return False
         for name, view in entity_type.published.items():
             try:
                 shown = None if past.is_deleted else view.shown(actor)
-            except Exception as error:  # noqa: BLE001 - its author's mistake
+            except Exception as error:  # noqa: BLE001 - the published method may raise anything
                 self._skip(pid, [name], view=name, exc_info=error)
                 continue
             self._publish(shard_of(stream, self._store.shards), pid.type, name, pid.id, past.version, shown)

@@ -1,14 +1,11 @@
-"""A last-writer-wins map: of all that was said of a key, the one with the greatest stamp counts.
+"""The last-writer-wins map behind a view: for each key, the value with the highest value version wins.
 
-Taking the greatest is commutative, associative and idempotent, so it does not matter in which order, how often or by
-which way values arrive (Shapiro et al., "Conflict-free Replicated Data Types", 2011). The stamp of a key is the
-sequence of its one entity, and after it the version of what is published. The journal admits one event for each
-sequence: equal stamps mean equal values.
+Taking the maximum is commutative, associative and idempotent, so the order, number and route of updates do not matter
+(Shapiro et al., "Conflict-free Replicated Data Types", 2011). The journal stores only one event for each sequence
+number of an entity, so equal value versions mean equal values. See ``value_versions``.
 
-Memory is bounded by the number of entities of the type that have events: one stamp each, also where the value was
-deleted, since it is the stamp that keeps an older value from coming back.
-
-Pure.
+The map keeps one value version for each entity that has events. It keeps that of a deleted value too, so that a late
+update cannot bring an older value back.
 """
 
 from __future__ import annotations
@@ -22,7 +19,7 @@ from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.index import Entry, Found, Indexes
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.stamp import sequence_of, stamp_of
+from actorkit.readmodel.value_versions import sequence_of, value_version_of
 
 __all__ = ["Entry", "LwwMap"]
 
@@ -32,7 +29,7 @@ _DEFAULTS: Final = ReadModelSettings()
 
 
 class LwwMap(Generic[V]):
-    """Values by key, with the newest stamp of each key, deleted ones included."""
+    """The entries of one view by entity id, with their indexes, waiters and subscribers."""
 
     def __init__(
         self,
@@ -42,19 +39,19 @@ class LwwMap(Generic[V]):
         waiting_max: int = _DEFAULTS.waiting_max,
         subscribers_max: int = _DEFAULTS.subscribers_max,
     ) -> None:
-        """``waiting_max``: who may wait for versions at once; ``subscribers_max``: who may follow the changes."""
+        """Create an empty map, with limits on the callbacks that wait for a version and on the subscribers."""
         self.view_version = view_version
         """The view version that this program publishes; other nodes may publish another."""
         self._entries: dict[str, Entry[V]] = {}
-        self._stamps: dict[str, int] = {}
+        self._value_versions: dict[str, int] = {}
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
-        """The waiters for each key, with the versions that they wait for."""
+        """For each key, the callbacks that wait for it, each with the entity version that it waits for."""
         self._waiting_count = 0
         self._waiting_max = waiting_max
         self.entries: Mapping[str, Entry[V]] = MappingProxyType(self._entries)
-        """The entries as they are now; always current, not to be kept across changes while iterating."""
+        """A live, read-only mapping of the entries. Do not let the map change while you iterate over it."""
         self.revision = 0
-        """Grows with each change."""
+        """A counter that increases with each change of the entries."""
         self._indexes: Indexes[V] = Indexes(self._entries, indexed)
         self._watchers: tuple[Callable[[str], None], ...] = ()
         self._log: ChangeLog | None = None
@@ -64,31 +61,31 @@ class LwwMap(Generic[V]):
         self._is_reloading = False
 
     def publish(self, key: str, sequence: int, value: V | None) -> bool:
-        """Takes what this program says of an entity after its event ``sequence``; as ``put``."""
-        return self.put(key, stamp_of(sequence, self.view_version), value)
+        """Call ``put`` with the value that this program computed for an entity at the version ``sequence``."""
+        return self.put(key, value_version_of(sequence, self.view_version), value)
 
-    def put(self, key: str, stamp: int, value: V | None) -> bool:
-        """Takes a value (``None``: deleted) unless a newer one is known. Returns whether it was taken."""
-        if stamp <= self._stamps.get(key, -1):
+    def put(self, key: str, value_version: int, value: V | None) -> bool:
+        """Store a value, or a deletion for ``None``, unless the key is already as new. Return whether it was stored."""
+        if value_version <= self._value_versions.get(key, -1):
             return False
-        self._stamps[key] = stamp
-        version = sequence_of(stamp)
+        self._value_versions[key] = value_version
+        version = sequence_of(value_version)
         entry = None if value is None else Entry(value, version)
         if not self._is_reloading or entry != self._entries.get(key):
             self._set(key, entry)
         if key in self._waiting:
-            self._tell(key, version)
+            self._wake_waiters(key, version)
         return True
 
     def begin_reload(self) -> None:
-        """Keeps showing the values, but lets any stamp replace them, because the journal may have lost their events."""
-        self._stamps.clear()
+        """Keep the entries but forget their value versions, because the journal may have lost their events."""
+        self._value_versions.clear()
         self._is_reloading = True
 
     def end_reload(self) -> None:
-        """Removes the values that nobody has published again."""
+        """End a reload, and remove the entries that have not been published again since ``begin_reload``."""
         self._is_reloading = False
-        for key in [key for key in self._entries if key not in self._stamps]:
+        for key in [key for key in self._entries if key not in self._value_versions]:
             self._set(key, None)
 
     def _set(self, key: str, entry: Entry[V] | None) -> None:
@@ -103,13 +100,13 @@ class LwwMap(Generic[V]):
         for watcher in self._watchers:
             watcher(key)
 
-    def stamp(self, key: str) -> int:
-        """The greatest stamp seen of a key, deleted or not; 0: none."""
-        return self._stamps.get(key, 0)
+    def value_version(self, key: str) -> int:
+        """Return the highest value version seen for a key, even if its value was deleted; 0 if there is none."""
+        return self._value_versions.get(key, 0)
 
     def version(self, key: str) -> int:
-        """The newest version of its entity seen of a key, deleted or not; 0: none."""
-        return sequence_of(self._stamps.get(key, 0))
+        """Return the highest entity version seen for a key, even if its value was deleted; 0 if there is none."""
+        return sequence_of(self._value_versions.get(key, 0))
 
     def find(
         self,
@@ -119,19 +116,19 @@ class LwwMap(Generic[V]):
         ids: Iterable[str] | None = None,
         limit: int | None = None,
     ) -> Found[V]:
-        """Finds entries as ``View.find`` does."""
+        """Return the entries that meet all conditions, sorted by key. ``View.find`` describes the arguments."""
         return self._indexes.find(conditions, where=where, ids=ids, limit=limit)
 
     def watch(self, watcher: Callable[[str], None]) -> None:
-        """Calls ``watcher`` with each key that has changed, at once: it must be quick, and must not raise."""
+        """Call ``watcher`` synchronously with the key of each future change. It must be quick and must not raise."""
         self._watchers = (*self._watchers, watcher)
 
     def unwatch(self, watcher: Callable[[str], None]) -> None:
-        """Removes a watcher."""
+        """Remove a callback that was registered with ``watch``."""
         self._watchers = tuple(other for other in self._watchers if other is not watcher)
 
     def subscribe(self) -> ChangeLog:
-        """The log of all changes, which begins with the first subscriber. Raises ``Overloaded``."""
+        """Count a new subscriber and return the shared change log. Raises ``Overloaded`` if there are too many."""
         if self._subscribers >= self._subscribers_max:
             what = "the view's list of subscribers"
             raise Overloaded(what, limit=self._subscribers_max, setting="ReadModelSettings.subscribers_max")
@@ -144,19 +141,19 @@ class LwwMap(Generic[V]):
         return self._log
 
     def unsubscribe(self) -> None:
-        """Removes a subscriber."""
+        """Remove a subscriber."""
         self._subscribers -= 1
 
     def close(self) -> None:
-        """Tells the map's followers that there will be no more changes."""
+        """Close the change log, which ends the iteration of all subscribers."""
         self._closed = True
         if self._log is not None:
             self._log.close()
 
     def when(self, key: str, version: int, reached: Callable[[], None]) -> None:
-        """Calls ``reached`` once the key is at this version or beyond; at once if it is already.
+        """Call ``reached`` when the key's entity version is at least ``version``; at once if it already is.
 
-        A function waits for one version of a key at a time. Raises ``Overloaded`` where too many wait already.
+        A callback waits for one version per key at a time. Raises ``Overloaded`` if too many callbacks are waiting.
         """
         if self.version(key) >= version:
             reached()
@@ -169,7 +166,7 @@ class LwwMap(Generic[V]):
         waiting[reached] = version
 
     def forget(self, key: str, reached: Callable[[], None]) -> None:
-        """Cancels a wait."""
+        """Remove a callback that was registered with ``when``, if it is still waiting."""
         waiting = self._waiting.get(key)
         if waiting is None or waiting.pop(reached, None) is None:
             return
@@ -177,7 +174,7 @@ class LwwMap(Generic[V]):
         if not waiting:
             del self._waiting[key]
 
-    def _tell(self, key: str, version: int) -> None:
+    def _wake_waiters(self, key: str, version: int) -> None:
         for reached in [reached for reached, wanted in self._waiting[key].items() if wanted <= version]:
             self.forget(key, reached)
             reached()

@@ -1,6 +1,7 @@
-"""Messages between the read models of a cluster. Each may be lost or late; none of them changes a value.
+"""The messages of the anti-entropy protocol. Any of them may be lost or late without making a view wrong.
 
-``generation`` is the store's: what was written before it went back (a restored copy) says nothing any more.
+Each message carries the journal's ``generation``, which changes when the journal may have lost commits, as after a
+restore. A message from another generation is discarded.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ __all__ = ["Digest", "DigestRequest", "DocumentVersion", "Message", "Updates", "
 
 
 class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
-    """The receiver is to say what it has."""
+    """A request for the receiver's ``Digest``."""
 
     generation: int
     asked_s: float
-    """The time of asking, by the sender's clock: the answer gives it back."""
+    """The time of the request on the sender's clock. The ``Digest`` echoes it."""
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The newest document of a shard, as far as the sender knows it."""
+    """One entry of a digest: the version and the staleness of the sender's document of one shard."""
 
     shard: int
     epoch: int
     rotation: int
     clock: int
     age_ms: int
-    """The age that what it shows may have, at the time of sending; -1: nobody can say."""
+    """The maximum age of a commit that the document may lack, at the time of sending; -1 if there is no bound."""
 
     @property
     def version(self) -> Version:
@@ -39,35 +40,35 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest"):
-    """The versions that the sender has, or some of them."""
+    """The answer to a ``DigestRequest``: the versions of the sender's documents. A large digest has several parts."""
 
     generation: int
     asked_s: float
     states: tuple[DocumentVersion, ...]
     more: bool
-    """Another part follows."""
+    """True if another part of the digest follows."""
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):
-    """A piece of a list of updates that the receiver lacks. The next one comes when this was heard."""
+    """One piece of an encoded list of ``Update``. The next piece is sent when a ``Want`` has acknowledged this one."""
 
     generation: int
     number: int
     begin: int
-    """The number of bytes in earlier pieces."""
+    """The offset of this piece in the encoded list, in bytes."""
     data: bytes
     more: bool
-    """Another piece follows."""
+    """True if another piece of the same list follows."""
 
 
 class Want(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-want"):
-    """The sender lacks something, or is ready for more."""
+    """A request for updates of some shards, an acknowledgement of an ``Updates`` message, or both."""
 
     generation: int
     heard: int
-    """The number of the last ``Updates``; 0: none."""
+    """The number of the ``Updates`` message that this message acknowledges; 0 for none."""
     known: dict[int, Version]
-    """The sender's version of each shard that it wants."""
+    """The shards that the sender requests, each with the version that it already has."""
 
 
 Message: TypeAlias = DigestRequest | Digest | Updates | Want

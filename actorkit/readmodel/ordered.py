@@ -1,4 +1,4 @@
-"""Sets in order, and selections of keys: what indexes are made of. Pure."""
+"""The building blocks of indexes: lazily sorted sets, and selections of keys."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _MEMBERS_PER_CHANGE: Final = 64
 
 
 class Order:
-    """Members of a set in order: sorted when somebody looks, and kept so for as long as that costs less.
+    """A cached sorted list of the members of a set. It is built on demand, and then updated with each change.
 
-    After many changes between two looks the order is dropped, so that a change never costs much where nobody looks.
+    After many changes without a read the list is dropped, so that an index that is not queried stays cheap to update.
     """
 
     __slots__ = ("_changes_left", "_members")
@@ -25,7 +25,7 @@ class Order:
         self._changes_left = 0
 
     def of(self, members: Iterable[Any]) -> list[Any]:
-        """``members`` are those that it has been told of. The list is not to be kept or changed."""
+        """Return the sorted list, building it from the set's ``members`` if needed. Do not keep or change it."""
         if self._members is None:
             self._members = sorted(members)
         self._changes_left = _CHANGES_MIN + len(self._members) // _MEMBERS_PER_CHANGE
@@ -48,23 +48,23 @@ class Order:
 
 
 class Selection(Protocol):
-    """The entries that meet one condition."""
+    """The keys of the entries that meet one condition of a query."""
 
     def __len__(self) -> int: ...
 
     def __contains__(self, key: object, /) -> bool: ...
 
     def steps(self, total: int, limit: int) -> int:
-        """About how many steps it takes to go through its keys in order, until ``limit`` are found."""
+        """Estimate the cost of going through the keys in order until ``limit`` are found, in units of one key check."""
         ...
 
     def in_order(self) -> Sequence[str]:
-        """The keys, sorted."""
+        """Return the selected keys in ascending order."""
         ...
 
 
 class Keys:
-    """A set of keys as a selection."""
+    """A mutable set of keys that implements ``Selection``."""
 
     __slots__ = ("_keys", "_order")
 

@@ -1,11 +1,13 @@
-"""The read model of one process (a shell): what all entities publish, whoever runs them.
+"""The read model of one node: connects the local views, their replication, and catching up from the journal.
 
-Each shard's owner has a document with the values of all its entities, which goes to all nodes. What nobody has told is
-read from the journal.
+A value takes this path. An entity commits, and its node calls ``publish``, which updates the local view and the shard's
+document. ``Replicator`` sends the document's changes to the other nodes, where ``Tables`` decodes them into the views.
+A value that its owner never published, as after a crash, is read from the journal by ``CatchingUp``.
 
-When the journal's generation changes under a running node, as in a fail-over, published events may be lost. Every node
-then reloads: it keeps showing its values and stays ready, but forgets their stamps, and the owners read their shards
-again. Values that nobody has published again by the end are removed.
+When the journal's generation changes under a running node, as in a database fail-over, published events may have been
+lost. A view could then hold a version that the journal does not have, and would ignore the entity's new values as too
+old. So every node *reloads*: it keeps showing its values and stays ready, but forgets their versions, and each owner
+reads its shards again. When every shard is up to date, the values that were not published again are removed.
 """
 
 from __future__ import annotations
@@ -28,8 +30,8 @@ from actorkit.readmodel.catching_up import CatchingUp
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.replicator import OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.stamp import stamp_of, stamped
 from actorkit.readmodel.tables import ReadModelCounters, Tables
+from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.readmodel.view import View
 from actorkit.remoting.remoting import Remoting
 
@@ -39,7 +41,7 @@ _log = structlog.get_logger("actorkit.readmodel")
 
 
 class ReadModel:
-    """All views of one process, and what keeps them up to date."""
+    """All views of one node, and the components that keep them up to date."""
 
     def __init__(
         self,
@@ -61,13 +63,14 @@ class ReadModel:
         self._tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
-        """The exchange of values with other nodes; for experts."""
+        """The exchange of published values with other nodes. ``replicate`` creates it."""
         self._started = False
         self._was_ready = False
         self._is_reloading = False
         self._skipped: dict[tuple[PersistenceId, str], int] = {}
-        """The entities and views for which no value could be computed, each with the stamp that the view had then.
-        Like the stamps, it is bounded by the number of entities."""
+        """The entities and views for which no value could be computed, each with the value version that the view had
+        then. Its size is bounded by the number of entities and views.
+        """
         reader = JournalReader(
             store,
             self._types,
@@ -80,7 +83,7 @@ class ReadModel:
             store,
             reader,
             position=self._position,
-            may_be_told=lambda shard: self.replicator.may_be_told(shard),
+            expects_document=lambda shard: self.replicator.expects_document(shard),
             caught_up=self._caught_up,
             wait_max_s=settings.adoption_wait_s,
             fatal=fatal,
@@ -89,9 +92,9 @@ class ReadModel:
     # ------------------------------------------------------------------------------------------------------ life cycle
 
     def add(self, entity_type: EntityType) -> None:
-        """Shows what this type publishes from now on.
+        """Create the views of an entity type, if it has ``@published`` methods.
 
-        Raises ``ConfigurationError`` after the start: its part of the documents of its shards would be missing there.
+        Raises ``ConfigurationError`` after the start, because the documents written so far lack the type's values.
         """
         if not entity_type.published or entity_type.name in self._types:
             return
@@ -103,8 +106,11 @@ class ReadModel:
         self._types[entity_type.name] = entity_type
         self._tables.add(entity_type)
 
-    def replicate(self, remoting: Remoting, ownership: OwnedShards) -> None:
-        """Sets up the exchange of published values with other nodes. Call it after all types have been added."""
+    def replicate(self, remoting: Remoting, ownership: OwnedShards, *, is_off: bool = False) -> None:
+        """Set up the exchange of published values with other nodes. Call it after all types have been added.
+
+        ``is_off`` is for a client, which ignores the values that other nodes send.
+        """
         self.replicator = Replicator(
             remoting,
             ownership,
@@ -117,6 +123,7 @@ class ReadModel:
             in_doubt=lambda: self._catching_up.busy if self._is_reloading else self._catching_up.in_doubt,
             changed=self._tables.take,
             tick=self._follow_generation,
+            is_off=is_off,
             fatal=self._fatal,
         )
         self.replicator.start()
@@ -130,7 +137,7 @@ class ReadModel:
     # --------------------------------------------------------------------------------------------------------- reading
 
     def view(self, entity_type: EntityType, published: Published[Any, Any]) -> View[Any]:
-        """Returns the view of what a method publishes. Raises as ``add``."""
+        """Return the view of one ``@published`` method. Raises ``ConfigurationError`` if its type came too late."""
         self.add(entity_type)
         table = self._tables.get(entity_type.name, published.name)
         assert table is not None
@@ -138,7 +145,7 @@ class ReadModel:
 
     @property
     def not_ready(self) -> str | None:
-        """``None`` if it shows everything, as far as is known; else why not."""
+        """The reason why the views are incomplete, for the readiness check; ``None`` if they are ready."""
         if self._is_reloading and self._was_ready:
             return None
         if self._catching_up.is_partial and self._types:
@@ -155,40 +162,41 @@ class ReadModel:
 
         Other threads may read it.
         """
-        missing = {key[0] for key, stamp in self._skipped.copy().items() if self._stamp(*key) <= stamp}
+        missing = {
+            key[0] for key, value_version in self._skipped.copy().items() if self._value_version(*key) <= value_version
+        }
         return len(missing) + self._catching_up.retried
 
     def _skip(self, pid: PersistenceId, view: str) -> None:
-        self._skipped[pid, view] = self._stamp(pid, view)
+        self._skipped[pid, view] = self._value_version(pid, view)
 
-    def _stamp(self, pid: PersistenceId, view: str) -> int:
+    def _value_version(self, pid: PersistenceId, view: str) -> int:
         table = self._tables.get(pid.type, view)
-        return 0 if table is None else table.values.stamp(pid.id)
+        return 0 if table is None else table.values.value_version(pid.id)
 
     @property
     def oldest_s(self) -> float:
-        """The greatest possible age of a commit elsewhere that is not shown here.
-
-        Infinite before it has been heard of.
-        """
+        """The maximum age of a commit on any node that the views may lack; infinity until every shard has a bound."""
         return self.replicator.oldest_s()
 
     # -------------------------------------------------------------------------------------------------------- changing
 
     def publish(self, shard: int, type: str, view: str, id: str, sequence: int, shown: Shown | None) -> None:
-        """Takes the value of an entity that has committed, in this process or as read from the journal."""
+        """Show an entity's committed value in the local view, and replicate it. ``None`` removes the entry."""
         table = self._tables.get(type, view)
         if table is None:
             return
-        stamp = stamp_of(sequence, table.values.view_version)
-        if table.values.put(id, stamp, None if shown is None else shown.value):
-            self.replicator.published(shard, table.prefix + id, stamped(stamp, b"" if shown is None else shown.data))
+        value_version = value_version_of(sequence, table.values.view_version)
+        if table.values.put(id, value_version, None if shown is None else shown.value):
+            self.replicator.published(
+                shard, table.prefix + id, versioned(value_version, b"" if shown is None else shown.data)
+            )
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Catches up on a shard that this process has taken over from others; its log ends at ``head``."""
+        """Catch up on a shard that this node has acquired under ``epoch``, and whose log ends at ``head``."""
         self._follow_generation()
         if self._is_reloading:
-            # New values reach the other nodes while the old ones are read.
+            # Start the document at once, so that new values reach the other nodes while the old ones are read.
             self.replicator.begin(shard, epoch, 0)
         self._catching_up.taken_over(shard, epoch, head)
 
@@ -221,6 +229,6 @@ class ReadModel:
                 table.values.end_reload()
 
     def unread(self, pid: PersistenceId) -> None:
-        """Notes an entity that left memory unread: it may not have published what it committed last."""
+        """Replay an entity that was passivated because it could not be read. Its last commit may be unpublished."""
         if pid.type in self._types:
             self._catching_up.read_entity(str(pid))

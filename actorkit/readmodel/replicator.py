@@ -1,6 +1,7 @@
-"""Replicator (a shell): what this node publishes goes to all others, and what they publish comes here.
+"""Replicates published values between this node and all others.
 
-It drives ``AntiEntropy`` with time, messages and membership, and does what that says.
+``AntiEntropy`` has the protocol logic. This module feeds it timers, messages and membership changes, and carries out
+its effects.
 """
 
 from __future__ import annotations
@@ -29,23 +30,23 @@ __all__ = ["OwnedShards", "Replicator"]
 _log = structlog.get_logger("actorkit.readmodel")
 _PEERS_AT_ONCE: Final = 10
 _AGE_KEPT_S: Final = 0.01
-_SAY_AGAIN_S: Final = 60.0
+_LOG_INTERVAL_S: Final = 60.0
 
 
 class OwnedShards(Protocol):
     """The facts about this node's shards that replication needs."""
 
     def owned_since(self, shard: int) -> int:
-        """The epoch under which it was taken over from others, if nobody else can write it at the moment; else 0."""
+        """Return this node's tenure of the shard while its lease is valid, and otherwise 0."""
         ...
 
     def idle(self, shard: int) -> bool:
-        """True if no entity of it has anything in progress: all that it has committed is published."""
+        """Return whether no entity of the shard has work in progress, so that all of its commits are published."""
         ...
 
 
 class Replicator:
-    """One node's part in the replicated read model."""
+    """Runs the anti-entropy protocol on one node, and records how much of each log its documents reflect."""
 
     def __init__(
         self,
@@ -62,10 +63,13 @@ class Replicator:
         changed: Callable[[Mapping[str, bytes]], None],
         tick: Callable[[], None],
         fatal: Callable[[JournalFailed], None],
+        is_off: bool = False,
     ) -> None:
-        """``views``: the digest of all that this node publishes; ``in_doubt()``: an entity may have committed something
-        that it has not published. ``changed(values)`` takes what others have published. ``tick()`` precedes each
-        round."""
+        """Register the message handlers. ``start`` begins the rounds.
+
+        ``views`` is the digest of the views that this program publishes. ``in_doubt()`` returns whether an entity may
+        have an unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each round.
+        """
         self.generation = store.generation
         """The generation of the journal that the catalog reflects."""
         self._tick = tick
@@ -87,9 +91,9 @@ class Replicator:
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
         """The cache of ``oldest_s``: the time at which it was computed, and its value."""
-        self._say_again_s = float("-inf")
-        self.is_off = False
-        """True in a client, which keeps no read model. Nodes of 0.1 send it their changes all the same."""
+        self._log_again_s = float("-inf")
+        self._is_off = is_off
+        """True in a client, which keeps no read model and ignores the changes that nodes of release 0.1 send to it."""
         self._tasks: list[asyncio.Task[None]] = []
         for message_type in (DigestRequest, Digest, Updates, Want):
             remoting.register(message_type, self._take)
@@ -99,7 +103,7 @@ class Replicator:
             self._tasks.append(start_task(work, name, self._fatal))
 
     async def stop(self) -> None:
-        """Sends what has changed last, as far as that goes without waiting, and ends."""
+        """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
         self._flush()
@@ -107,14 +111,14 @@ class Replicator:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    # ---------------------------------------------------------------------------------------------------------- others
+    # ------------------------------------------------------------------------------------------------------------ peers
 
     def set_peers(self, addresses: Iterable[str]) -> None:
-        """Takes the addresses of all other nodes that can be reached."""
-        self._do(self._core.set_peers(addresses, self._clock.lease_s()))
+        """Set the addresses of the other nodes that are reachable."""
+        self._carry_out(self._core.set_peers(addresses, self._clock.lease_s()))
 
     def connected(self, address: str) -> None:
-        self._do(self._core.connected(address, self._clock.lease_s()))
+        self._carry_out(self._core.connected(address, self._clock.lease_s()))
 
     def lost_contact(self, address: str) -> None:
         self._core.lost_contact(address)
@@ -122,27 +126,27 @@ class Replicator:
     # ------------------------------------------------------------------------------------------------------- this node
 
     def published(self, shard: int, key: str, data: bytes) -> None:
-        """Records a new value from this node. If the shard's document has not begun yet, it will begin with it."""
+        """Record a locally computed value, and schedule its push if this node writes the shard's document."""
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
     def begin(self, shard: int, epoch: int, position: int) -> None:
-        """Begins the document of a shard taken over under that epoch, whose log is shown up to the position."""
+        """Start the document of a shard that was acquired under ``epoch`` and is complete up to ``position``."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
 
     def forget(self) -> None:
-        """Starts over, empty, in the journal's present generation."""
+        """Discard all documents, and start again in the journal's current generation."""
         self.generation = self._store.generation
         self._core.forget()
         self._oldest = (float("-inf"), float("inf"))
 
-    def may_be_told(self, shard: int) -> bool:
-        """True if another node may have a document of the shard that is not here yet."""
+    def expects_document(self, shard: int) -> bool:
+        """Return whether a peer may have a document of the shard that has not arrived yet."""
         return self._core.expects(shard)
 
     def oldest_s(self) -> float:
-        """The greatest possible age of a commit anywhere that is not shown here."""
+        """Return the maximum age of a commit on any node that this node's replicas may lack."""
         now_s = self._clock.lease_s()
         if now_s - self._oldest[0] > _AGE_KEPT_S:
             self._oldest = now_s, self.catalog.oldest_s(now_s)
@@ -153,29 +157,29 @@ class Replicator:
         self._core.changed(shard)
         if self._flush_timer is None:
             gather_s = self._settings.flush_s * max(1.0, len(self._core.peers) / _PEERS_AT_ONCE)
-            # After a quiet time at once, though not before everything of this turn of the loop is there.
+            # After a quiet period, flush without delay, but still collect the changes of this loop iteration.
             wait_s = max(0.0, self._flushed_s + gather_s - self._loop.time())
             self._flush_timer = self._loop.call_later(wait_s, self._flush)
 
     def _flush(self) -> None:
         self._flush_timer = None
         self._flushed_s = self._loop.time()
-        self._do(self._core.flush(self._clock.lease_s()))
+        self._carry_out(self._core.flush(self._clock.lease_s()))
 
-    # ----------------------------------------------------------------------------------------------------------- doing
+    # ---------------------------------------------------------------------------------------------------------- effects
 
     def _take(self, sender: Peer, message: Any) -> None:
-        if not self.is_off:
-            self._do(self._core.take(sender.address, message, self._clock.lease_s()))
+        if not self._is_off:
+            self._carry_out(self._core.take(sender.address, message, self._clock.lease_s()))
 
-    def _do(self, effects: list[Effect]) -> None:
+    def _carry_out(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 self._send(effect)
             elif isinstance(effect, Changed):
                 self._changed(effect.values)
-            elif self._loop.time() >= self._say_again_s:
-                self._say_again_s = self._loop.time() + _SAY_AGAIN_S
+            elif self._loop.time() >= self._log_again_s:
+                self._log_again_s = self._loop.time() + _LOG_INTERVAL_S
                 _log.warning("readmodel.refused", sender=effect.address, why=effect.why)
 
     def _send(self, effect: Send) -> None:
@@ -191,12 +195,12 @@ class Replicator:
         while True:
             await asyncio.sleep(self._settings.round_s)
             self._tick()
-            self._do(self._core.round(self._clock.lease_s()))
+            self._carry_out(self._core.round(self._clock.lease_s()))
 
-    # ------------------------------------------------------------------------------------------------------- the store
+    # ---------------------------------------------------------------------------------------------------- log positions
 
     async def _note_positions(self) -> None:
-        """Notes now and then how much of their shards' logs this node's documents show."""
+        """Periodically record in this node's documents up to which position they reflect their shards' logs."""
         while True:
             await asyncio.sleep(self._settings.position_s)
             shards = [n for n in range(self.catalog.shards) if self.catalog.written_here(n) is not None]
@@ -210,11 +214,14 @@ class Replicator:
                 continue
             for status in statuses:
                 self._note_position(status)
-                # It looks at every entity in memory: other tasks run between two shards.
+                # The check visits every active entity, so let other tasks run between two shards.
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:
-        """Notes that all that a log had is published, where nothing is in progress *after* the store was read."""
+        """Advance a document's position to the log's head in ``status``, if the shard is idle.
+
+        The order matters: if the shard is idle *after* the head was read, every commit up to that head is published.
+        """
         shard = status.shard
         document = self.catalog.written_here(shard)
         if (

@@ -38,6 +38,6 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     subscribers_max: int = 1_000
     """The maximum number of open `changes()` subscriptions to one view. Further ones get `Overloaded`."""
     adoption_wait_s: float = 2.0
-    """How long the new owner of a shard waits to learn that position from other nodes. Then it reads all entities of
-    the shard instead.
+    """How long the new owner of a shard waits to learn from other nodes how much of the shard's log the read model
+    reflects. Then it reads all entities of the shard instead.
     """

@@ -1,7 +1,7 @@
-"""Tables: the last-writer-wins maps of one process, one for each published method.
+"""The last-writer-wins maps of one node, one for each ``@published`` method.
 
-Between nodes a key is ``type/view/id``, and a value is its stamp and its payload; here values are what the application
-reads. This module is where one becomes the other. Pure.
+Between nodes, a key is ``type/view/id`` and a value is a value version followed by an encoded payload. This module
+decodes such values into the objects that applications read.
 """
 
 from __future__ import annotations
@@ -16,41 +16,41 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.stamp import STAMP_BYTES, stamp_in, view_version_of
+from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_in, view_version_of
 
 __all__ = ["ReadModelCounters", "Tables", "ViewTable"]
 
 
 class ReadModelCounters(msgspec.Struct):
-    """Counts of the work of replicating the tables since the start of the node, for metrics."""
+    """Counters of the read model's replication work since the node started, for metrics."""
 
     rounds: int = 0
-    """Peers asked what they have."""
+    """The number of digest requests sent to peers."""
     updates_sent: int = 0
     update_bytes_sent: int = 0
     updates_received: int = 0
     update_bytes_received: int = 0
     updates_refused: int = 0
-    """Messages that could not be used and were thrown away."""
+    """The number of messages and updates from peers that were unusable and discarded."""
     gaps: int = 0
-    """Updates that built on something that was missed; it was asked for."""
+    """The number of updates that could not be applied because an earlier one was missing."""
     values_refused: int = 0
-    """Values that do not fit the type declared here."""
+    """The number of values from peers that could not be decoded as the type that this program declares."""
     adopted: int = 0
-    """Shards whose values were read up to the end of their logs after taking them over."""
+    """The number of acquired shards on which this node has finished catching up."""
 
 
 class ViewTable(NamedTuple):
-    """The values that one method publishes, of all entities of its type."""
+    """The values of one ``@published`` method, for all entities of its type."""
 
     published: Published[Any, Any]
     values: LwwMap[Any]
     prefix: str
-    """The prefix of its keys: ``type/view/``."""
+    """The prefix of this view's keys in replicated documents: ``type/view/``."""
 
 
 class Tables:
-    """All published methods that this process knows."""
+    """The ``ViewTable`` of each ``@published`` method that this program declares."""
 
     def __init__(self, counters: ReadModelCounters, settings: ReadModelSettings | None = None) -> None:
         self._settings = settings or ReadModelSettings()
@@ -58,7 +58,7 @@ class Tables:
         self._by_prefix: dict[str, ViewTable] = {}
 
     def add(self, entity_type: EntityType) -> None:
-        """Keeps what the type publishes from now on."""
+        """Create a table for each ``@published`` method of an entity type."""
         for name, view in entity_type.published.items():
             prefix = f"{entity_type.name}/{name}/"
             values: LwwMap[Any] = LwwMap(
@@ -71,7 +71,7 @@ class Tables:
 
     @property
     def views(self) -> int:
-        """A digest of all that is published: another one means that something else is, or in another version."""
+        """A digest of the names and versions of all views. It differs between programs that publish different views."""
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 
@@ -79,31 +79,31 @@ class Tables:
         return iter(self._by_prefix.values())
 
     def get(self, type: str, view: str) -> ViewTable | None:
-        """The table of a published method, if it was added."""
+        """Return the table of a ``@published`` method, or ``None`` if its type has not been added."""
         return self._by_prefix.get(f"{type}/{view}/")
 
     def take(self, values: Mapping[str, bytes]) -> None:
-        """Shows what another node has published, as far as it is known here."""
+        """Decode values from another node into the tables. Values of views that this program lacks are ignored."""
         for key, data in values.items():
             view_end = key.find("/", key.find("/") + 1) + 1
             table = self._by_prefix.get(key[:view_end])
             if table is not None:
-                self._show(table, key[view_end:], stamp_in(data), data[STAMP_BYTES:])
+                self._show(table, key[view_end:], value_version_in(data), data[VALUE_VERSION_BYTES:])
 
-    def _show(self, table: ViewTable, id: str, stamp: int, payload: bytes) -> None:
+    def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> None:
         shown: Any = None
         if payload:
             try:
                 shown = table.published.decode(payload)
             except ValueError:
                 self._counters.values_refused += 1
-                if view_version_of(stamp) > table.values.view_version:
-                    # A newer program publishes something else under this name: what was there stays until this one is
-                    # replaced, too.
+                if view_version_of(value_version) > table.values.view_version:
+                    # A newer release publishes another type under this name. Keep the old value until this node is
+                    # upgraded too.
                     return
-        table.values.put(id, stamp, shown)
+        table.values.put(id, value_version, shown)
 
     def close(self) -> None:
-        """Closes all tables: the followers of each view come to its end."""
+        """Close all tables, which ends the iteration of their subscribers."""
         for table in self._by_prefix.values():
             table.values.close()

@@ -1,4 +1,4 @@
-"""View (a shell): the read model as applications see it."""
+"""The public API for reading the read model: ``View`` and ``Derived``."""
 
 from __future__ import annotations
 
@@ -28,14 +28,17 @@ class View(Generic[V]):
     """
 
     def __init__(self, values: LwwMap[V], name: str = "", check: Callable[[str], None] = lambda what: None) -> None:
-        """``name`` is that of the type and of the method, for people. ``check`` raises ``RuntimeError`` in other
-        threads, where values may change while they are looked through, and nobody who waits would be woken."""
+        """Wrap the map ``values``. Error messages call the view ``name``.
+
+        ``check`` raises ``RuntimeError`` outside the system's event loop. In another thread, entries could change
+        during a search, and a waiter would never be woken.
+        """
         self._values = values
         self._name = f"The view {name}" if name else "The view"
         self._check = check
 
     def get(self, id: str) -> Entry[V] | None:
-        """Looks up one entity.
+        """Look up one entity.
 
         Args:
             id: The entity's id.
@@ -46,7 +49,7 @@ class View(Generic[V]):
         return self._values.entries.get(id)
 
     def items(self) -> Mapping[str, Entry[V]]:
-        """Returns all entries as a live, read-only mapping. Do not await while you iterate over it."""
+        """Return all entries as a live, read-only mapping. Do not await while you iterate over it."""
         return self._values.entries
 
     @property
@@ -55,7 +58,7 @@ class View(Generic[V]):
         return self._values.revision
 
     def scan(self, predicate: Callable[[V], object], *, limit: int | None = None) -> Found[V]:
-        """Searches all entries, without an index.
+        """Search all entries, without an index.
 
         Args:
             predicate: Returns true for the values to include.
@@ -74,7 +77,7 @@ class View(Generic[V]):
         limit: int | None = None,
         **conditions: Any,
     ) -> Found[V]:
-        """Searches by indexed fields: `view.find(region="eu", starts_at=before(noon))`.
+        """Search by indexed fields: `view.find(region="eu", starts_at=before(noon))`.
 
         The cost depends on the most selective condition: below a microsecond for each entry that meets it, and somewhat
         more if the entries must be sorted.
@@ -106,7 +109,7 @@ class View(Generic[V]):
         after: int | None = None,
         **conditions: Any,
     ) -> Changes[V]:
-        """Subscribes to changes: `async for change in view.changes()`.
+        """Subscribe to changes: `async for change in view.changes()`.
 
         With a filter, an entry that stops matching is yielded once, with `entry=None`.
 
@@ -128,7 +131,7 @@ class View(Generic[V]):
         return Changes(self._values, conditions, where, ids=ids, present=present, after=after)
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
-        """Creates a cache of values computed from the entries, such as their JSON encoding.
+        """Create a cache of values computed from the entries, such as their JSON encoding.
 
         Args:
             function: A pure function of a published value. It is called on demand, once for each value.
@@ -143,7 +146,7 @@ class View(Generic[V]):
         return len(self._values.entries)
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:
-        """Waits until the view reflects a version of an entity. Use it to read your own writes.
+        """Wait until the view reflects a version of an entity. Use it to read your own writes.
 
         Args:
             id: The entity's id.
@@ -190,7 +193,7 @@ class Derived(Generic[V, T]):
         weakref.finalize(self, values.unwatch, forget)
 
     def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
-        """Returns the derived value of each of the `entries`, in order. They must be current entries of the view."""
+        """Return the derived value of each of the `entries`, in order. They must be current entries of the view."""
         kept = self._kept
         try:
             return [kept[key] for key in entries]

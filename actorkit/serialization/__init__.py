@@ -1,0 +1,24 @@
+"""Serialization of the user's types as MessagePack, and the checks that keep stored data readable.
+
+This package knows nothing of entities or stores, and does no I/O. Start reading at ``encoding``.
+
+Values:
+
+- ``encoding``: encodes the values of a declared type, and rejects those that would be read back differently.
+- ``values``: compares a value with its decoded copy, and gives equal values equal bytes for digests.
+- ``signatures``: binds, encodes and digests the arguments of a handler.
+- ``varying_defaults``: recognizes the digest of a call after a default such as ``date.today`` has changed.
+- ``untyped``: encodes values that have no declared type.
+- ``sealed``: the type of encrypted personal values.
+
+Pydantic:
+
+- ``models``: the stored layout of a model, and the hooks that msgspec calls for it.
+- ``model_types``: rewrites annotations that contain models, so that msgspec accepts them.
+- ``shapes``: preserves the types of the values in a model's ``Any`` fields.
+
+Changes of the code:
+
+- ``schemas``: describes an event class, and checks that it is compatible with a stored schema.
+- ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.
+"""

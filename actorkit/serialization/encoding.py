@@ -1,8 +1,8 @@
-"""Encoding: how values of a declared type are stored and travel. They come back as they were, or are refused.
+"""MessagePack encoding of the values of a declared type, with the guarantee that they are read back unchanged.
 
-A type that has no such form is refused when a class declares it. A value that would not come back as it is (see
-``meaning``) is refused when it is given, before anything is done with it. Most values are plain: immutable, and surely
-themselves in MessagePack. They are recognised by their classes, and cost nothing more.
+A type that cannot be serialized is rejected when a class declares it. A value that would be read back as a different
+value (see ``values``) is rejected when the program passes it in, before it has any effect. Most values are *plain*:
+they are immutable, and their class alone shows that they survive the round trip. Plain values skip the check.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ __all__ = [
 ]
 
 CONTENT_MAX_BYTES: Final = 1_000_000
-"""The most that an event, the arguments of a call, its reply or its refusal take, wherever their entity lives. With
-what stands around them they fit into one record of a journal, and into one message between nodes."""
+"""The maximum encoded size of an event, or of a call's arguments, reply or rejection. It applies to local calls too,
+and leaves room for the envelope in a journal record or a message between nodes.
+"""
 DEPTH_MAX: Final = 200
 """The most levels of records and collections in a new value, so that Python's stack of 1,000 frames suffices for it.
 Decoding has no such limit: deeper values that an earlier release stored stay readable."""
 UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""Errors of decoding bytes that are no value of the declared type: text that is no UTF-8 and values that are nested too
-deep have exceptions of their own."""
-_UNFIT: Final = (*UNDECODABLE, TypeError, ValueError, OverflowError)
+"""The exceptions that decoding raises for invalid bytes. Invalid UTF-8 and too deep nesting are not msgspec errors."""
+_CODEC_ERRORS: Final = (*UNDECODABLE, TypeError, ValueError, OverflowError)
 
 _PLAIN: Final[dict[type[inspect.Type], type[Any]]] = {
     inspect.NoneType: type(None),
@@ -62,14 +62,14 @@ _PLAIN: Final[dict[type[inspect.Type], type[Any]]] = {
     inspect.UUIDType: UUID,
 }
 _EXACT: Final = (inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.StrType, inspect.BytesType)
-"""Types for which an equal value is as good as the original."""
+"""Types for which an equality test is enough to show that a value survived the round trip."""
 _FIXED: Final = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.Metadata),
     *(inspect.TupleType, inspect.VarTupleType, inspect.FrozenSetType),
 )
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
-"""Characters or bytes of a value that is not measured."""
+"""The maximum length of a plain ``str`` or ``bytes`` value. Longer values are encoded to check their size."""
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 
 _FIELD: Final[type[Any]] = type(msgspec.field(default=0))
@@ -78,80 +78,83 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
 class Encoding:
-    """The encoding of one declared type.
+    """The encoder, decoder and round-trip check for one declared type.
 
-    Raises ``DeclarationError`` where the type has none, which begins with ``refusal``.
+    The constructor raises ``DeclarationError``, starting with ``error_prefix``, if the type cannot be serialized.
     """
 
-    def __init__(self, declared: Any, refusal: str) -> None:
+    def __init__(self, declared: Any, error_prefix: str) -> None:
         try:
             declared = storable(declared)
             self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(declared, dec_hook=loaded).decode
-            """Raises one of ``UNDECODABLE`` where the bytes are no value of the type."""
+            """Decode a value. Raises one of ``UNDECODABLE`` if the bytes are not a value of the type."""
             parts = list(_parts_of_type(declared))
         except (TypeError, NameError, DeclarationError) as error:
-            raise DeclarationError(f"{refusal}: {error}") from error
+            raise DeclarationError(f"{error_prefix}: {error}") from error
         for part in parts:
             if isinstance(part, inspect.CustomType) and not issubclass(get_origin(part.cls) or part.cls, Foreign):
-                raise DeclarationError(f"{refusal}: {_no_form(part.cls)}")
+                raise DeclarationError(f"{error_prefix}: {_why_unserializable(part.cls)}")
             if isinstance(part, inspect.StructType | inspect.DataclassType):
-                _refuse_shared_defaults(part.cls)
+                _reject_shared_defaults(part.cls)
         self.encode: Callable[[Any], bytes] = _encoder_for(parts)
-        """Raises ``TypeError``, ``ValueError`` or ``OverflowError`` for what has no form; it does not look any closer,
-        so it is for what ``keep`` has given."""
+        """Encode a value without the round-trip check, so use it only for values that ``keep`` or ``store`` returned.
+        Raises ``TypeError``, ``ValueError`` or ``OverflowError`` if the value cannot be serialized.
+        """
         self.has_records = any(isinstance(part, inspect.StructType | inspect.DataclassType) for part in parts[1:])
-        """True if there are records within the type."""
-        self.depends_on_schema = any(map(_is_coded, parts))
-        """True if some of its bytes mean something only by the declaration: another release could take them for
-        something else."""
+        """True if the type has structs or dataclasses nested in it."""
+        self.depends_on_schema = any(map(_depends_on_schema, parts))
+        """True if the bytes can be interpreted only with the declaration, as with an enum. A release with another
+        declaration could misread them.
+        """
         self._may_be_deep = any(map(_has_no_fixed_depth, parts))
-        self._exact = _classes_kept_exactly(parts[0])
+        self._exact = _exact_classes(parts[0])
         self._atoms = self._exact & _IMMUTABLE
-        """The exact classes that are no records: their values need no decoding to be kept."""
+        """The scalar classes of the type. Their values are known to be unchanged without decoding them."""
         self.is_value = all(map(_is_immutable, parts))
-        """True if values are immutable throughout, so that both sides may hold the same object."""
+        """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
-        """True only of values that are immutable and surely come back as they are."""
+        """A fast test for values that are immutable and certain to survive the round trip. It may miss some."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
-        """The same as ``store``, but without the bytes of a plain value, which is itself.
+        """Like ``store``, but skip the encoding of a plain value and return empty bytes for it.
 
-        It is for replies of queries, which show what is stored already: they may be as deep as the stack allows.
+        This is for the replies of queries. They expose state that is already stored, so their depth is not limited.
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
     def store(self, value: Any, name: str = "", *, limit_depth: bool = True) -> tuple[bytes, Any]:
-        """Returns a value's bytes, and the value as read from them: equal, sharing nothing that can change.
+        """Return the encoded value, and an equal copy that shares no mutable object with ``value``.
 
-        Raises ``TypeError`` where that is not possible, which says what is to blame; ``name`` is that of the value.
-        If it is beyond a limit, the error is a ``ValueTooLarge``.
+        Raises ``TypeError`` if the value does not survive the round trip, and its subclass ``ValueTooLarge`` if it is
+        too large or too deep. The message names the offending part by its path, which starts with ``name``.
         """
         try:
             data = self.encode(value)
-            if len(data) > DEPTH_MAX:  # each level takes a byte at least
+            if len(data) > DEPTH_MAX:  # each level of nesting takes at least one byte
                 check_size(name or "the value", data)
                 if self._may_be_deep and limit_depth and is_deeper_than(value, DEPTH_MAX):
                     raise _too_deep(name)
-            kept = value if type(value) in self._atoms else self.decode(data)
+            decoded = value if type(value) in self._atoms else self.decode(data)
         except ValueTooLarge:
             raise
-        except _UNFIT as error:
+        except _CODEC_ERRORS as error:
             if isinstance(error, RecursionError) or is_deeper_than(value, DEPTH_MAX):
                 raise _too_deep(name) from None
-            raise TypeError(_blamed(value, name, error)) from error
-        # A text may have been given as a date, a number as an enum's member: the codec takes them, and they differ.
-        if kept is not value and not (type(value) in self._exact and value == kept) and not self.is_plain(value):
+            raise TypeError(_describe_failure(value, name, error)) from error
+        # The codec accepts a string where a date is declared, or a number for an enum, and decodes a different value.
+        # Only a comparison finds that.
+        if decoded is not value and not (type(value) in self._exact and value == decoded) and not self.is_plain(value):
             try:
-                why = find_alteration(value, kept, name)
+                why = find_alteration(value, decoded, name)
             except RecursionError:
                 raise _too_deep(name) from None
             if why is not None:
                 raise TypeError(why)
-        return data, kept
+        return data, decoded
 
 
 def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
-    """Raises ``ValueTooLarge`` where a value is too large to be stored, or to be sent to other nodes."""
+    """Raise ``ValueTooLarge`` if an encoded value is too large to store or to send to another node."""
     if len(data) > limit:
         raise ValueTooLarge(
             f"Cannot store or send {name}, which is too large: {len(data)} bytes as MessagePack, and the limit is "
@@ -160,17 +163,18 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
 
 
 def read_json(text: str | msgspec.Raw, declared: Any) -> Any:
-    """Reads and validates JSON that another program wrote, where numbers may be text and datetimes may be seconds."""
+    """Read and validate JSON that another program wrote, in which numbers may be strings and datetimes seconds."""
     value = msgspec.json.decode(text, type=declared, strict=False, dec_hook=validated)
-    # msgspec leaves an omitted field of a dataclass to the class, and then does not store it. But defaults may change.
-    left = [value]
-    while left:
-        part = left.pop()
+    # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
+    # because the default may change later.
+    pending = [value]
+    while pending:
+        part = pending.pop()
         if dataclasses.is_dataclass(part) and not isinstance(part, type):
             for field in dataclasses.fields(part):
                 if field.default is not dataclasses.MISSING:
                     object.__setattr__(part, field.name, getattr(part, field.name))
-        left += values_in(part) or ()
+        pending += values_in(part) or ()
     return value
 
 
@@ -183,12 +187,12 @@ def _too_deep(name: str) -> ValueTooLarge:
 
 @cache
 def encoder_of(declared: Any) -> Callable[[Any], bytes]:
-    """The same as ``Encoding.encode``, for a type that is known to have an encoding."""
+    """Return the function ``Encoding.encode`` for a type that is already known to be serializable."""
     return _encoder_for(_parts_of_type(declared))
 
 
 def _encoder_for(parts: Iterable[inspect.Type]) -> Callable[[Any], bytes]:
-    """Returns the encoder for a type. Moments are written as text, since MessagePack drops their zone."""
+    """Return the encoder for a type. Datetimes are written as strings, because MessagePack drops their UTC offset."""
     return _encode_with_zones if any(isinstance(part, inspect.DateTimeType) for part in parts) else _encode
 
 
@@ -196,34 +200,34 @@ def _encode_with_zones(value: Any) -> bytes:
     try:
         value = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=dumped)
     except TypeError:
-        # There is a map whose keys are records. It can have moments in UTC.
+        # ``to_builtins`` fails for a dict with records as keys. Such a value can still hold datetimes in UTC.
         pass
     return _encode(value)
 
 
-# -------------------------------------------------------------------------------------------------- what cannot be kept
+# ----------------------------------------------------------------------------------- types and values that are rejected
 
 
 def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
-    """Yields the type, then every type within it. Raises ``TypeError`` or ``NameError`` where it is not usable."""
+    """Yield the type and every type nested in it. Raises ``TypeError`` or ``NameError`` for an invalid type."""
     return parts_of_type(inspect.type_info(declared))
 
 
 def _has_no_fixed_depth(part: inspect.Type) -> bool:
-    """True of ``Any``, and of a record that may contain records of its own type."""
+    """Return whether values of the type can nest without limit: it is ``Any`` or a recursive record."""
     return isinstance(part, inspect.AnyType) or any(each is part for each in parts_of_type(getattr(part, "fields", ())))
 
 
-def _is_coded(part: inspect.Type) -> bool:
-    """True of members of enums, of fields without names, and of defaults that are left out."""
+def _depends_on_schema(part: inspect.Type) -> bool:
+    """Return whether the type is an enum, or a record that is encoded without its field names or defaults."""
     if isinstance(part, inspect.StructType):
         cls: Any = get_origin(part.cls) or part.cls
         return part.array_like or bool(cls.__struct_config__.omit_defaults)
     return isinstance(part, inspect.EnumType | inspect.NamedTupleType)
 
 
-def _refuse_shared_defaults(record: Any) -> None:
-    """Raises ``DeclarationError`` where all instances would begin with one and the same changeable thing."""
+def _reject_shared_defaults(record: Any) -> None:
+    """Raise ``DeclarationError`` if all instances of a record class would share one mutable default."""
     for name, default in fields_of(record):
         one, other = default(), default()
         if isinstance(one, _FIELD):
@@ -232,7 +236,7 @@ def _refuse_shared_defaults(record: Any) -> None:
                 f"and other msgspec.Struct classes. Use dataclasses.field, or make {record.__qualname__} a "
                 "msgspec.Struct."
             )
-        shared = {*map(id, _changeable_parts(one))} & {*map(id, _changeable_parts(other))}
+        shared = {*map(id, _mutable_parts(one))} & {*map(id, _mutable_parts(other))}
         if shared:
             raise DeclarationError(
                 f"All instances of {record.__qualname__} would share one default of {name!r}, the mutable "
@@ -240,8 +244,8 @@ def _refuse_shared_defaults(record: Any) -> None:
             )
 
 
-def _changeable_parts(value: Any) -> Iterator[Any]:
-    """The value, if it can be changed, and whatever in it can."""
+def _mutable_parts(value: Any) -> Iterator[Any]:
+    """Yield every mutable object in ``value``, including ``value`` itself."""
     cls: Any = value.__class__
     if cls in _IMMUTABLE or isinstance(value, enum.Enum):
         return
@@ -249,14 +253,14 @@ def _changeable_parts(value: Any) -> Iterator[Any]:
     if cls.__hash__ is None or (is_record and (cls.__hash__ is object.__hash__ or not _is_frozen(cls))):
         yield value
     for _, part in named_values_in(value):
-        yield from _changeable_parts(part)
+        yield from _mutable_parts(part)
 
 
 def _is_frozen(record: Any) -> bool:
     return not issubclass(record, msgspec.Struct) or record.__struct_config__.frozen
 
 
-def _no_form(cls: Any) -> str:
+def _why_unserializable(cls: Any) -> str:
     name = getattr(cls, "__qualname__", str(cls))
     if hasattr(cls, "__fields_set__"):
         return f"{name} is a Pydantic 1 model. Derive it from the BaseModel of Pydantic 2, or make it a dataclass"
@@ -266,32 +270,32 @@ def _no_form(cls: Any) -> str:
     )
 
 
-def _blamed(value: Any, name: str, error: Exception) -> str:
-    """Returns a codec's complaint about a value, with the part that is to blame."""
+def _describe_failure(value: Any, name: str, error: Exception) -> str:
+    """Return the message for a codec error, with the path of the part of ``value`` that caused it."""
     text = str(error)
     if isinstance(error, msgspec.ValidationError):
         if "`$" not in text:
             return f"{name}: {text}" if name else text
         return text.replace("`$.", f"`{name}." if name else "`").replace("`$", f"`{name}")
     part = value
-    while (found := next(_unfit_parts(part), None)) is not None:
+    while (found := next(_unencodable_parts(part), None)) is not None:
         name, part = name + found[0], found[1]
     return f"{name.lstrip('.') or 'the value'} is {repr(part)[:100]}: {text}"
 
 
-def _unfit_parts(value: Any) -> Iterator[tuple[str, Any]]:
+def _unencodable_parts(value: Any) -> Iterator[tuple[str, Any]]:
     for name, part in named_values_in(value):
         try:
             _encode(part)
-        except _UNFIT:
+        except _CODEC_ERRORS:
             yield name, part
 
 
-# ------------------------------------------------------------------------------------------------------- what is plain
+# --------------------------------------------------------------------------------------------------------- plain values
 
 
 def _is_immutable(part: inspect.Type) -> bool:
-    """True if values of this type cannot be changed, though what is in them perhaps can."""
+    """Return whether values of this type are immutable at the top level. Their elements may be mutable."""
     if isinstance(part, inspect.StructType):
         return _is_frozen(get_origin(part.cls) or part.cls)
     return type(part) in _PLAIN or isinstance(part, _FIXED)
@@ -305,8 +309,8 @@ def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bo
     return lambda value: are_plain((value,), classes)
 
 
-def _classes_kept_exactly(info: inspect.Type) -> frozenset[type[Any]]:
-    """The classes whose direct instances are as they were if they equal what has come back."""
+def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
+    """Return the classes for which ``==`` proves that a direct instance survived the round trip."""
     if isinstance(info, inspect.StructType):
         return frozenset((info.cls,) if all(_is_exact(field.type, models=True) for field in info.fields) else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
@@ -318,7 +322,7 @@ def _is_exact(info: inspect.Type, *, models: bool = False) -> bool:
 
 
 def _is_exact_model(info: inspect.Type) -> bool:
-    """True of a Pydantic model whose ``==`` compares its class and all that it holds, which is only exact values."""
+    """Return whether the type is a Pydantic model for which ``==`` proves that a value survived the round trip."""
     if not isinstance(info, inspect.CustomType) or not is_model(info.cls):
         return False
     layout = layout_of(info.cls)
@@ -326,12 +330,12 @@ def _is_exact_model(info: inspect.Type) -> bool:
 
 
 def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
-    """The classes that each field of a plain record may have."""
+    """Return, for each field of a struct type, the classes that a plain value of that field may have."""
     return tuple(_plain_classes(field.type) for field in record.fields)
 
 
 def _plain_classes(info: inspect.Type) -> frozenset[type[Any]]:
-    """The classes whose direct instances surely fit the type; none where that is not for the class alone to say."""
+    """Return the classes whose direct instances are always valid for the type; empty if it has constraints."""
     if isinstance(info, inspect.UnionType):
         return frozenset[type[Any]]().union(*map(_plain_classes, info.types))
     if isinstance(info, inspect.EnumType):
@@ -341,8 +345,11 @@ def _plain_classes(info: inspect.Type) -> frozenset[type[Any]]:
 
 
 def are_plain(values: tuple[Any, ...], classes: Sequence[frozenset[type[Any]]]) -> bool:
-    """True if each value has one of its classes, numbers fit in 64 bits, text is UTF-8, moments are UTC or without a
-    zone and nothing is large; where that is not plain, encoding will tell."""
+    """Return whether all ``values`` are certain to survive the round trip, without encoding them.
+
+    Each value must have one of the ``classes`` at its index. Integers must have 64 bits, strings must be ASCII,
+    datetimes must be naive or in UTC, and no value may be long. ``False`` means only that the full check is needed.
+    """
     place = 0
     for value in values:
         cls = type(value)  # pyright: ignore[reportUnknownVariableType]

@@ -1,14 +1,15 @@
-"""Fingerprint: whether the code is the same that has made a state of its events.
+"""The fingerprint of the code that builds an entity's state from its events. It decides whether a snapshot is valid.
 
-A snapshot is what events came to under the code of its day. Once an ``@applies`` method is corrected, the snapshot is
-as wrong as the old code was. So it carries a digest of all that the state is made by: the ``@applies`` methods, the
-fields of state and events, the upcasters, and whatever these use in the user's own modules: functions, classes,
-constants. What lies elsewhere in these modules makes no difference, nor do comments, docstrings and line numbers; nor
-what other packages do.
+A snapshot is the result of the code that ran when it was taken. If an ``@applies`` method is corrected later, the
+snapshot still has the old error. So a snapshot carries a digest of everything that determines the state: the
+``@applies`` methods, the fields of the state and the events, the upcasters, and the functions, classes and constants
+that these use in the user's own modules. Unrelated code, comments, docstrings, line numbers and the code of other
+packages do not affect the digest.
 
-It walks from thing to thing, as the names in compiled code lead. What a name behind a dot refers to is not known; it is
-taken to be everything of that name in the classes and modules that have been met. That may be too much, which costs a
-slower recovery, and is hardly too little. Pure, but that it imports what the code itself would import.
+The walk follows the names in compiled code. The object behind an attribute access is not known, so the walk includes
+every member of that name in the classes and modules that it has visited. Including too much only costs a slower
+recovery, and including too little is unlikely. The walk's only side effect is to import modules that the code itself
+would import.
 """
 
 from __future__ import annotations
@@ -29,7 +30,6 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.persistence.state import State
 from actorkit.serialization.model_types import Choice, is_model
 from actorkit.serialization.models import described, info_of
 from actorkit.serialization.values import fields_of
@@ -37,8 +37,8 @@ from actorkit.serialization.values import fields_of
 __all__ = ["fingerprint"]
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
-_THINGS_MAX: Final = 100_000
-"""The most things that are followed, since a constant may lead to half of the program; the rest has no influence."""
+_OBJECTS_MAX: Final = 100_000
+"""The maximum number of objects that a fingerprint covers. A constant can refer to half of the program."""
 _FLAGS: Final = (
     inspect.CO_VARARGS
     | inspect.CO_VARKEYWORDS
@@ -52,217 +52,219 @@ _NO_BEHAVIOUR: Final = frozenset({"__repr__", "__str__", "__rich_repr__", "__ini
 
 
 @cache
-def fingerprint(state: type[State]) -> bytes:
-    """The digest of the code that makes states of this class of their events; the same in every process.
+def fingerprint(state: type[Any]) -> bytes:
+    """Return the digest of the code that builds the ``State`` subclass from events; the same in every process.
 
-    Takes some milliseconds, once for each class: when it is first needed, since a module may define what the class uses
-    below the class.
+    It takes some milliseconds, once per class. Call it on first use and not when the class is declared, because a
+    module may define the helpers of a class below the class.
     """
     return _CodeWalk(state).digest()
 
 
 class _CodeWalk:
-    """Things get numbers in the order in which they are met, and are described one after the other."""
+    """A breadth-first walk that numbers each object when it is first visited, and hashes a description of each."""
 
-    def __init__(self, state: type[State]) -> None:
+    def __init__(self, state: type[Any]) -> None:
         self._state = state
         self._package = _top(state.__module__)
         self._hash = blake2b(digest_size=16)
         self._numbers: dict[int, int] = {}
-        self._kept: list[Any] = []
-        """Everything that has a number: an id may be given again otherwise."""
-        self._left: deque[Any] = deque()
-        self._spaces: list[Mapping[str, Any]] = []
-        """The members of the classes and modules that have been met."""
+        self._numbered: list[Any] = []
+        """References to all numbered objects, so that Python does not reuse their ids."""
+        self._queue: deque[Any] = deque()
+        self._namespaces: list[Mapping[str, Any]] = []
+        """The members of each class and module that has been visited."""
         self._names: dict[str, None] = {}
-        """The names behind a dot that have been met."""
+        """The attribute names that the visited code reads."""
         self._assigned: dict[str, None] = {}
-        """The names behind a dot that something is assigned to: where they are properties, that runs code."""
-        self._meet(state)
+        """The attribute names that the visited code assigns to. An assignment runs code if the name is a property."""
+        self._visit(state)
         for event, apply in sorted(state.appliers.items(), key=lambda item: item[0].event_name):
-            self._tell(event.event_name, event.event_version)
-            self._meet(apply, event, event.event_upcasters)
+            self._feed(event.event_name, event.event_version)
+            self._visit(apply, event, event.event_upcasters)
 
     def digest(self) -> bytes:
-        while self._left and len(self._kept) < _THINGS_MAX:
+        while self._queue and len(self._numbered) < _OBJECTS_MAX:
             try:
-                self._describe(self._left.popleft())
-            except Exception:  # noqa: BLE001 - a lock, a proxy, an import that fails: it has no more to tell
-                self._tell("and so on")
+                self._describe(self._queue.popleft())
+            except Exception:  # noqa: BLE001 - a lock, a proxy, an import that fails: the object is skipped
+                self._feed("and so on")
         return self._hash.digest()
 
-    # ------------------------------------------------------------------------------------------------- what is hashed
+    # ---------------------------------------------------------------------------------------------------------- hashing
 
-    def _tell(self, *words: object) -> None:
-        self._hash.update(ascii(words).encode())
+    def _feed(self, *values: object) -> None:
+        self._hash.update(ascii(values).encode())
 
-    def _meet(self, *things: Any) -> None:
-        """Describes plain values at once; numbers the others, to be described later."""
-        self._tell(len(things))
-        for thing in things:
-            if _is_plain(thing):
-                self._tell(_shown(thing))
+    def _visit(self, *objects: Any) -> None:
+        """Hash plain values directly. Hash the number of any other object, and queue the object if it is new."""
+        self._feed(len(objects))
+        for obj in objects:
+            if _is_plain(obj):
+                self._feed(_stable_text(obj))
             else:
-                if id(thing) not in self._numbers:
-                    self._numbers[id(thing)] = len(self._numbers)
-                    self._kept.append(thing)
-                    self._left.append(thing)
-                self._tell(self._numbers[id(thing)])
+                if id(obj) not in self._numbers:
+                    self._numbers[id(obj)] = len(self._numbers)
+                    self._numbered.append(obj)
+                    self._queue.append(obj)
+                self._feed(self._numbers[id(obj)])
 
-    # ------------------------------------------------------------------------------------------------------ the things
+    # ---------------------------------------------------------------------------------------------------------- objects
 
-    def _describe(self, thing: Any) -> None:
-        cls = thing.__class__
+    def _describe(self, obj: Any) -> None:
+        cls = obj.__class__
         if cls is FunctionType:
-            self._function(thing)
+            self._function(obj)
         elif issubclass(cls, type):
-            self._class(thing)
+            self._class(obj)
         elif issubclass(cls, ModuleType):
-            if self._is_own(thing.__name__):
-                self._open(thing.__dict__)
+            if self._is_own(obj.__name__):
+                self._add_namespace(obj.__dict__)
             else:
-                self._tell(thing.__name__)
+                self._feed(obj.__name__)
         elif issubclass(cls, msgspec.inspect.Type | msgspec.inspect.Field):
-            self._declared(thing)
+            self._declared(obj)
         elif issubclass(cls, property):
-            self._meet(thing.fget, thing.fset)
+            self._visit(obj.fget, obj.fset)
         elif cls is MethodType:
-            self._meet(thing.__func__, thing.__self__)
+            self._visit(obj.__func__, obj.__self__)
         elif issubclass(cls, dict | MappingProxyType):
-            # Their order may come from a set, and differ from process to process.
-            missing = getattr(thing, "default_factory", None)
-            self._meet(cls, missing, *(part for key in _sorted(thing) for part in (key, thing[key])))
+            # Sort the keys: their order may come from a set, and differ between processes.
+            missing = getattr(obj, "default_factory", None)
+            self._visit(cls, missing, *(part for key in _sorted(obj) for part in (key, obj[key])))
         elif issubclass(cls, set | frozenset):
-            self._meet(cls, *_sorted(thing))
+            self._visit(cls, *_sorted(obj))
         elif issubclass(cls, list | tuple):
-            self._meet(cls, *thing)
+            self._visit(cls, *obj)
         else:
-            self._instance(thing)
+            self._instance(obj)
 
     def _function(self, function: FunctionType) -> None:
-        """Describes a function. Of another package's decorator, only what it decorates counts."""
-        code, space = function.__code__, function.__globals__
-        cells = list(_contents(function))
-        if self._is_own(str(space.get("__name__"))):
-            self._code(code, space)
-            self._meet(function.__defaults__, function.__kwdefaults__, *cells)
+        """Hash a function. For a wrapper from another package, hash only its name and the functions that it wraps."""
+        code, namespace = function.__code__, function.__globals__
+        cells = list(_closure_values(function))
+        if self._is_own(str(namespace.get("__name__"))):
+            self._code(code, namespace)
+            self._visit(function.__defaults__, function.__kwdefaults__, *cells)
         else:
-            self._tell(str(space.get("__name__")).partition(".")[0], code.co_qualname)
-            self._meet(*(each for each in cells if isinstance(each, FunctionType)))
+            self._feed(str(namespace.get("__name__")).partition(".")[0], code.co_qualname)
+            self._visit(*(each for each in cells if isinstance(each, FunctionType)))
         attributes = vars(function)
-        self._meet(*(attributes[name] for name in sorted(attributes)))
+        self._visit(*(attributes[name] for name in sorted(attributes)))
 
     def _class(self, cls: type[Any]) -> None:
-        self._tell("class")
+        self._feed("class")
         if not self._is_own(cls.__module__):
-            self._tell(_top(cls.__module__), cls.__qualname__)
+            self._feed(_top(cls.__module__), cls.__qualname__)
             return
-        self._meet(*cls.__bases__)
+        self._visit(*cls.__bases__)
         members = vars(cls)
         for name in sorted(members):
-            # Those that Python calls by itself.
+            # Python calls special methods implicitly, so no code names them.
             if name[:2] == name[-2:] == "__" and name not in _NO_BEHAVIOUR and isinstance(members[name], FunctionType):
-                self._tell(name)
-                self._meet(members[name])
-        self._open(members)
+                self._feed(name)
+                self._visit(members[name])
+        self._add_namespace(members)
         if issubclass(cls, Enum):
-            self._meet(*((name, member.value) for name, member in cls.__members__.items()))
+            self._visit(*((name, member.value) for name, member in cls.__members__.items()))
         else:
             if is_model(cls):
-                self._meet(members.get("model_post_init"))
+                self._visit(members.get("model_post_init"))
             declared = info_of(cls)
-            self._meet(*(getattr(declared, name) for name in declared.__struct_fields__ if name != "cls"))
+            self._visit(*(getattr(declared, name) for name in declared.__struct_fields__ if name != "cls"))
 
     def _declared(self, declared: msgspec.inspect.Type | msgspec.inspect.Field) -> None:
-        """Describes the type of a field; a class is described separately."""
+        """Hash the declared type of a field. A class that the type refers to is queued."""
         if isinstance(declared, msgspec.inspect.CustomType) and issubclass(declared.cls, Choice):
             declared = described(declared)
-        self._tell(type(declared).__name__)
+        self._feed(type(declared).__name__)
         cls = getattr(declared, "cls", None)
-        self._meet(*((cls,) if cls is not None else (getattr(declared, name) for name in declared.__struct_fields__)))
+        self._visit(*((cls,) if cls is not None else (getattr(declared, name) for name in declared.__struct_fields__)))
 
-    def _instance(self, thing: Any) -> None:
-        """Describes an object by what a copy would be made of; one of another package only by its class."""
-        cls = thing.__class__
-        self._meet(cls)
+    def _instance(self, obj: Any) -> None:
+        """Hash an instance by the values that ``pickle`` would save, or a third-party object by its class."""
+        cls = obj.__class__
+        self._visit(cls)
         is_own = self._is_own(cls.__module__)
         if not is_own and _top(cls.__module__) not in sys.stdlib_module_names:
             return
-        if (wrapped := getattr(thing, "__wrapped__", None)) is not None:
-            self._meet(wrapped)
+        if (wrapped := getattr(obj, "__wrapped__", None)) is not None:
+            self._visit(wrapped)
             return
         has_value = issubclass(cls, str | bytes | int | float | Enum) or fields_of(cls)
-        if is_own and hasattr(thing, "__dict__") and not has_value:
-            # Such as the settings of a program, of which most differ from node to node and are not asked for.
-            self._open(thing.__dict__)
+        if is_own and hasattr(obj, "__dict__") and not has_value:
+            # Cover only the attributes that the code reads. A settings object has many that differ between nodes.
+            self._add_namespace(obj.__dict__)
             return
         reduce = copyreg.dispatch_table.get(cls)
-        parts: Any = thing.__reduce_ex__(2) if reduce is None else reduce(thing)
-        self._meet(
+        parts: Any = obj.__reduce_ex__(2) if reduce is None else reduce(obj)
+        self._visit(
             *((parts,) if isinstance(parts, str) else (*parts[:3], *(tuple(each) for each in parts[3:5] if each)))
         )
 
     # ----------------------------------------------------------------------------------------------------------- code
 
-    def _code(self, code: CodeType, space: Mapping[str, Any]) -> None:
+    def _code(self, code: CodeType, namespace: Mapping[str, Any]) -> None:
         parameters = code.co_argcount + code.co_kwonlyargcount
-        self._tell(code.co_argcount, code.co_posonlyargcount, code.co_varnames[:parameters], code.co_flags & _FLAGS)
-        self._tell(code.co_exceptiontable)
+        self._feed(code.co_argcount, code.co_posonlyargcount, code.co_varnames[:parameters], code.co_flags & _FLAGS)
+        self._feed(code.co_exceptiontable)
         before: tuple[Any, Any] = (None, None)
-        for step in dis.get_instructions(code):
-            if step.opname == "EXTENDED_ARG":
+        for instruction in dis.get_instructions(code):
+            if instruction.opname == "EXTENDED_ARG":
                 continue
-            self._tell(step.opname)
-            if isinstance(step.argval, CodeType):
-                self._code(step.argval, space)
-            elif step.opcode in dis.hasconst:
-                self._meet(step.argval)
-            elif step.opcode not in dis.hasname:
-                self._tell(step.arg)
-            elif step.opname == "STORE_ATTR":
-                self._tell(step.argval)
-                self._assigned[step.argval] = None
-                self._meet(*(_properties(space, (step.argval,)) for space in self._spaces))
-            elif step.opname in ("LOAD_GLOBAL", "LOAD_NAME") and step.argval in space:
-                self._meet(space[step.argval])
-            elif step.opname == "IMPORT_NAME":
-                self._import(step.argval, before[0], space)
+            self._feed(instruction.opname)
+            if isinstance(instruction.argval, CodeType):
+                self._code(instruction.argval, namespace)
+            elif instruction.opcode in dis.hasconst:
+                self._visit(instruction.argval)
+            elif instruction.opcode not in dis.hasname:
+                self._feed(instruction.arg)
+            elif instruction.opname == "STORE_ATTR":
+                self._feed(instruction.argval)
+                self._assigned[instruction.argval] = None
+                self._visit(*(_properties(namespace, (instruction.argval,)) for namespace in self._namespaces))
+            elif instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME") and instruction.argval in namespace:
+                self._visit(namespace[instruction.argval])
+            elif instruction.opname == "IMPORT_NAME":
+                self._import(instruction.argval, before[0], namespace)
             else:
-                self._follow(step.argval)
-            before = before[1], step.argval
+                self._follow(instruction.argval)
+            before = before[1], instruction.argval
 
-    def _import(self, name: str, level: Any, space: Mapping[str, Any]) -> None:
-        """Follows an import within a function, which the code may not have come to yet."""
-        self._tell(name)
-        name = resolve_name("." * (level or 0) + name, space.get("__package__"))
+    def _import(self, name: str, level: Any, namespace: Mapping[str, Any]) -> None:
+        """Follow an import inside a function. The module may not have been loaded yet."""
+        self._feed(name)
+        name = resolve_name("." * (level or 0) + name, namespace.get("__package__"))
         if self._is_own(name):
-            self._meet(import_module(name))
+            self._visit(import_module(name))
 
     def _follow(self, name: str) -> None:
-        """Meets everything of that name."""
-        self._tell(name)
+        """Visit every member with this name in the classes and modules that have been visited."""
+        self._feed(name)
         if name not in self._names:
             self._names[name] = None
-            self._meet(*(space[name] for space in self._spaces if name in space))
+            self._visit(*(namespace[name] for namespace in self._namespaces if name in namespace))
             if name == "getattr":
-                # It asks for names that are made up as it runs: they are most likely those of the state's own methods.
+                # ``getattr`` computes names at run time. They are most likely those of the state's own methods.
                 for each in dir(self._state):
                     if not each.startswith("__"):
                         self._follow(each)
 
-    def _open(self, space: Mapping[str, Any]) -> None:
-        """Meets everything in there that has been named already."""
-        self._spaces.append(space)
-        self._meet(*(space[name] for name in self._names if name in space), _properties(space, self._assigned))
+    def _add_namespace(self, namespace: Mapping[str, Any]) -> None:
+        """Add the members of a class, module or object, and visit those whose names the code has already used."""
+        self._namespaces.append(namespace)
+        self._visit(
+            *(namespace[name] for name in self._names if name in namespace), _properties(namespace, self._assigned)
+        )
 
     def _is_own(self, module: str) -> bool:
-        """True for the modules of the state's package, and for those beside it that are not installed."""
+        """Return whether a module is the user's own: it is in the state's package, or is not an installed package."""
         top = _top(module)
         return top == self._package or (top not in _IS_NEVER_OWN and not _is_installed(top))
 
 
-def _properties(space: Mapping[str, Any], names: Iterable[str]) -> tuple[Any, ...]:
-    return tuple(space[name] for name in names if isinstance(space.get(name), property))
+def _properties(namespace: Mapping[str, Any], names: Iterable[str]) -> tuple[Any, ...]:
+    return tuple(namespace[name] for name in names if isinstance(namespace.get(name), property))
 
 
 @cache
@@ -270,7 +272,7 @@ def _is_installed(package: str) -> bool:
     try:
         found = find_spec(package)
     except ValueError:
-        # It comes from no file.
+        # The module was not loaded from a file.
         return False
     places = [str(found.origin), *(found.submodule_search_locations or ())] if found is not None else [_INSTALLED[0]]
     return any(each in place for place in places for each in _INSTALLED)
@@ -280,37 +282,37 @@ def _top(module: str) -> str:
     return module.partition(".")[0]
 
 
-def _contents(function: FunctionType) -> Iterator[Any]:
-    """The values that a function has from around it."""
+def _closure_values(function: FunctionType) -> Iterator[Any]:
+    """Yield the values of a function's closure variables."""
     for cell in function.__closure__ or ():
         try:
             yield cell.cell_contents
         except ValueError:
-            # It is not set yet.
+            # The variable has not been assigned yet.
             yield None
 
 
-def _is_plain(thing: Any) -> bool:
-    cls = thing.__class__
-    return cls in _ATOMS or (cls in (tuple, frozenset) and all(map(_is_plain, thing)))
+def _is_plain(obj: Any) -> bool:
+    cls = obj.__class__
+    return cls in _ATOMS or (cls in (tuple, frozenset) and all(map(_is_plain, obj)))
 
 
-def _sorted(things: Iterable[Any]) -> list[Any]:
-    """An order for things that have none: the same in every process."""
-    return sorted(things, key=_shown)
+def _sorted(objects: Iterable[Any]) -> list[Any]:
+    """Sort objects of any types into an order that is the same in every process."""
+    return sorted(objects, key=_stable_text)
 
 
-def _shown(thing: Any) -> str:
-    """All of a plain value; of anything else as much as does not depend on the process."""
-    cls = thing.__class__
+def _stable_text(obj: Any) -> str:
+    """Return a text for an object that is the same in every process. It is complete only for plain values."""
+    cls = obj.__class__
     if cls is int:
-        # Decimals have a largest number of digits.
-        return hex(thing)
+        # Python limits the number of digits in a conversion to decimal.
+        return hex(obj)
     if cls in _ATOMS:
-        return repr(thing)
+        return repr(obj)
     if issubclass(cls, tuple | set | frozenset):
-        parts = [_shown(each) for each in thing]
+        parts = [_stable_text(each) for each in obj]
         return f"{cls.__name__}({', '.join(parts if issubclass(cls, tuple) else sorted(parts))})"
     if issubclass(cls, type | FunctionType):
-        return str(thing.__qualname__)
-    return cls.__qualname__ if cls.__repr__ is object.__repr__ else repr(thing)
+        return str(obj.__qualname__)
+    return cls.__qualname__ if cls.__repr__ is object.__repr__ else repr(obj)

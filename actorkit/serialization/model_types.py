@@ -1,4 +1,4 @@
-"""How the types in Pydantic models, and unions of models, are declared to msgspec. Pure."""
+"""Rewriting of type annotations, so that msgspec accepts the field types of Pydantic models and unions of models."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def _is_model(cls: Any) -> bool:
 
 
 is_model: Final[Callable[[Any], bool]] = cache(_is_model)
-"""True if this is a subclass of ``pydantic.BaseModel``."""
+"""Return whether a class is a subclass of ``pydantic.BaseModel``, without importing Pydantic."""
 
 
 def is_same_model(one: Any, other: Any) -> bool:
-    """True of ``Page`` and ``Page[Item]``, whose instances Pydantic treats as equal."""
+    """Return whether two classes are the same model apart from type arguments, such as ``Page`` and ``Page[Item]``."""
     return is_model(one) and is_model(other) and generic_base(one) is generic_base(other)
 
 
 def is_field_info(default: Any) -> bool:
-    """True of ``pydantic.Field(...)``. In a dataclass, msgspec mistakes it for the default value."""
+    """Return whether ``default`` is a ``pydantic.Field(...)``, which msgspec mistakes for a dataclass default."""
     fields = sys.modules.get("pydantic.fields")
     return fields is not None and isinstance(default, fields.FieldInfo)
 
@@ -70,13 +70,13 @@ class _Anything(type):
 
 
 class _StandIn(metaclass=_Anything):
-    """Takes the place of a type in a declaration, so that msgspec calls the hooks for it."""
+    """A class that replaces a type in an annotation, so that msgspec calls the hooks in ``models`` for its values."""
 
     declared: ClassVar[Any]
 
 
 class Choice(_StandIn):
-    """A union of a model with other types."""
+    """The stand-in for a union of a Pydantic model with other types, which msgspec does not support itself."""
 
     models: ClassVar[dict[str, Any]]
     others: ClassVar[Any]
@@ -84,13 +84,13 @@ class Choice(_StandIn):
 
 
 class Foreign(_StandIn):
-    """The type of a model's field that only Pydantic can write, such as ``HttpUrl``. It is stored in its JSON form."""
+    """The stand-in for a field type that only Pydantic can serialize, such as ``HttpUrl``. Its JSON form is stored."""
 
     adapter: ClassVar[Any]
 
     @classmethod
     def of(cls, name: str, declared: Any, adapter: Any) -> type[Foreign]:
-        """Returns the stand-in for one field."""
+        """Create the stand-in class for one field, whose values the Pydantic ``adapter`` converts."""
         return cast("type[Foreign]", _Anything(name, (cls,), {"declared": declared, "adapter": adapter}))
 
     @classmethod
@@ -100,7 +100,7 @@ class Foreign(_StandIn):
 
 
 def storable(declared: Any) -> Any:
-    """Returns the type with a ``Choice`` for each union that contains a model, which msgspec would refuse.
+    """Return the type with a ``Choice`` for each union that contains a Pydantic model, which msgspec would reject.
 
     The annotations of structs within the type are replaced in the same way.
     """
@@ -108,7 +108,7 @@ def storable(declared: Any) -> Any:
 
 
 class _Rewriter:
-    """Rewrites a type. Parts that need no change stay the same objects."""
+    """Replaces the unions of models in a type with ``Choice``. Parts that need no change stay the same objects."""
 
     def __init__(self) -> None:
         self._seen: set[Any] = set()
@@ -160,12 +160,12 @@ def _union(members: tuple[Any, ...]) -> Any:
 
 
 def field_type(annotation: Any, *, enum_values: bool) -> Any:
-    """Returns the type of the values in a model's field, without constraints. Raises ``TypeError`` for a secret."""
+    """Return the type of the values in a model's field, without constraints. Raises ``TypeError`` for a secret."""
     return _FieldRewriter(enum_values=enum_values).type(annotation)
 
 
 class _FieldRewriter(_Rewriter):
-    """Also reduces Pydantic's own types to the classes of their values."""
+    """A ``_Rewriter`` for the fields of models, which also reduces Pydantic's own types to plain Python classes."""
 
     def __init__(self, *, enum_values: bool) -> None:
         super().__init__()
@@ -204,7 +204,7 @@ def _plain_types() -> dict[Any, Any]:
 
 
 def without_validators(declared: Any) -> Any:
-    """Returns the type without its ``Annotated`` metadata, except where that has a serializer to go with it."""
+    """Return the type without its ``Annotated`` metadata, except where that has a serializer to go with it."""
     import pydantic
 
     origin, given = get_origin(declared), get_args(declared)
@@ -218,7 +218,7 @@ def without_validators(declared: Any) -> Any:
 
 
 def name_of(declared: Any) -> str:
-    """Names a type in the same way in every version of Python and Pydantic, since event schemas store the name."""
+    """Name a type in the same way in every version of Python and Pydantic, since event schemas store the name."""
     origin, parts = get_origin(declared), get_args(declared)
     if origin is Annotated:
         return name_of(parts[0])

@@ -56,27 +56,27 @@ __all__ = [
 ]
 
 CLASS_KEY: Final = "__model__"
-"""Holds the name of the model's class, which tells the members of a union apart."""
+"""The key under which a stored model has the name of its class. The name distinguishes the members of a union."""
 _UNSET_KEY: Final = "__unset__"
-"""Lists the fields that are not in ``model_fields_set``. Their values are stored too, since a default may change."""
+"""The key for the fields that are not in ``model_fields_set``. Their values are stored, as a default may change."""
 _EXTRA_KEY: Final = "__extra__"
 _SHAPES_KEY: Final = "__types__"
-"""Holds the shape of each field whose declared type does not say how to read all of it. See ``shapes``."""
+"""The key for the shapes of the fields that contain ``Any``, which restore their Python types. See ``shapes``."""
 
 
 def dumped(value: Any) -> Any:
-    """msgspec's ``enc_hook``: returns the stored form of a model."""
+    """Convert a Pydantic model to the dict that is stored for it. This is msgspec's ``enc_hook``."""
     cls = value.__class__
     if not is_model(cls):
         raise TypeError(f"a {cls.__name__} cannot be stored here. Declare its type in a model, or give its JSON form")
     try:
         return layout_of(cls).dump(value)
-    except DeclarationError as error:  # A subclass of the declared model may be unfit for storing.
+    except DeclarationError as error:  # A subclass of the declared model may not be storable.
         raise TypeError(str(error)) from error
 
 
 def shown(value: Any) -> Any:
-    """An ``enc_hook`` for output that is never read back: returns the fields of a model, without bookkeeping."""
+    """Convert a model to its fields alone, without type information. This is the ``enc_hook`` for display."""
     stored = dumped(value)
     del stored[CLASS_KEY]
     stored.pop(_UNSET_KEY, None)
@@ -86,7 +86,7 @@ def shown(value: Any) -> Any:
 
 
 def loaded(cls: Any, stored: Any, *, strict: bool = True) -> Any:
-    """msgspec's ``dec_hook``: builds a model from its stored form, without running validators."""
+    """Build a Pydantic model from its stored dict, without running validators. This is msgspec's ``dec_hook``."""
     if is_model(cls):
         return layout_of(cls).load(stored, strict)
     if issubclass(cls, Choice):
@@ -110,11 +110,11 @@ def _converted(stored: Any, declared: Any, strict: bool) -> Any:
 
 
 loaded_from_json: Final = partial(loaded, strict=False)
-"""The ``dec_hook`` for a stored form that went through JSON, where the keys of maps are text."""
+"""The ``dec_hook`` for a stored model that went through JSON, where all dict keys are strings."""
 
 
 def validated(cls: Any, given: Any) -> Any:
-    """The ``dec_hook`` for JSON that a person or another program wrote: Pydantic validates it."""
+    """Build a Pydantic model from external JSON, and run its validators. This is the ``dec_hook`` for such input."""
     import pydantic
 
     adapter = _adapter(cls.declared if issubclass(cls, Choice) else cls)
@@ -133,7 +133,7 @@ def _adapter(declared: Any) -> Any:
 
 
 class Layout:
-    """How one model class is stored. Raises ``DeclarationError`` for a field that cannot be stored."""
+    """The stored layout of one Pydantic model class. Raises ``DeclarationError`` if a field cannot be stored."""
 
     def __init__(self, cls: Any) -> None:
         import pydantic
@@ -206,7 +206,7 @@ class Layout:
         return union[foreign, None] if NoneType in members else foreign
 
     def dump(self, model: Any) -> dict[str, Any]:
-        """Returns the stored form. msgspec encodes the values in it."""
+        """Return the dict that is stored for a model. msgspec encodes the values in it."""
         values = model.__dict__
         try:
             stored = {name: values[name] for name in self._names}
@@ -228,7 +228,7 @@ class Layout:
         return stored
 
     def load(self, stored: Any, strict: bool) -> Any:
-        """Builds the model. Raises ``ValueError`` or ``TypeError`` if a value does not have its field's type."""
+        """Build a model from its stored dict. Raises ``ValueError`` or ``TypeError`` for a value of the wrong type."""
         if self._untyped and stored.__class__ is dict and (shapes := stored.get(_SHAPES_KEY)):
             names = (name for name in self._untyped if name in shapes and name in stored)
             stored = stored | {name: reshaped(stored[name], shapes[name]) for name in names}
@@ -257,12 +257,12 @@ class Layout:
 
 @cache
 def layout_of(cls: Any) -> Layout:
-    """Returns the layout of a model class."""
+    """Return the layout of a model class."""
     return Layout(cls)
 
 
 def _has_any(info: inspect.Type) -> bool:
-    """True if there is an ``Any`` in the type, outside of other models."""
+    """Return whether the type contains ``Any``, without looking inside nested models."""
     for part in parts_of_type(info, within_models=False):
         cls = part.cls if isinstance(part, inspect.CustomType) else None
         if isinstance(cls, type) and issubclass(cls, Choice) and cls.others is not NODEFAULT:
@@ -274,7 +274,7 @@ def _has_any(info: inspect.Type) -> bool:
 
 
 def _is_native(declared: Any) -> bool:
-    """True if msgspec can store the type, with the hooks for the models in it."""
+    """Return whether msgspec can store the type without Pydantic's serializer, given the hooks for nested models."""
     try:
         parts = list(parts_of_type(inspect.type_info(declared), within_models=False))
     except TypeError:
@@ -306,14 +306,14 @@ def _union_info(choice: type[Choice]) -> inspect.UnionType:
 
 
 def described(info: inspect.Type) -> inspect.Type:
-    """Replaces the ``CustomType`` of a model or a ``Choice`` with its description."""
+    """If ``info`` is the opaque ``CustomType`` of a model or a ``Choice``, return its full description instead."""
     if isinstance(info, inspect.CustomType) and isinstance(info.cls, type):
         return info_of(info.cls) if is_model(info.cls) or issubclass(info.cls, Choice) else info
     return info
 
 
 def parts_of_type(start: Any, *, within_models: bool = True) -> Iterator[inspect.Type]:
-    """Yields a type's description, then that of every type within it."""
+    """Yield the msgspec description ``start`` of a type, and then the description of every type nested in it."""
     seen: dict[int, Any] = {}
     left: list[Any] = [start]
     while left:

@@ -1,21 +1,21 @@
-"""Forms: what the fields of events, and of what is sent, are like as bytes, and whether a class still reads that.
+"""Schemas: descriptions of the values that an event class or a method signature can write, and their compatibility.
 
-A form says which values a declared type can write, in the terms of MessagePack: a date is text there, and an enum
-one of some numbers or texts. A class *fits* a stored form if it reads everything that has that form, and if no default
-takes the place of what is stored without a word. So a field that is not in the stored form is a misfit even where it
-has a default: it may be one that was renamed. ``added`` says that the default is meant. Nor does a class fit that has
-dropped a field with a plain default: earlier releases would read that default from what is stored from now on.
+A schema describes values as MessagePack sees them: a date is a string, and an enum is a set of numbers or strings. The
+journal keeps every schema that was ever used, so a starting node can check its classes without reading any event.
 
-What is sent need not fit: what another release cannot read it refuses. It only must not be *misread*, as a number is
-that stands for another member of an enum now.
+An event class is *compatible* with a stored schema if it can read every value of that schema, and no default silently
+replaces stored data. So a field that the stored schema lacks is incompatible even if it has a default, because it may
+be a renamed field. ``added`` declares that the default is intended. Removing a field that has a plain default is
+incompatible too, because earlier releases would read that default from new events.
 
-The journal keeps each form that was ever stored, so that a start can tell without reading a single event.
+The rule for the arguments and replies of methods is weaker, since a release rejects a call that it cannot decode. They
+only must not be *misread*, as when a stored number means another enum member in the current code.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from math import inf, nan
 from typing import Any, Final, NamedTuple, TypeAlias, get_origin
@@ -23,69 +23,88 @@ from typing import Any, Final, NamedTuple, TypeAlias, get_origin
 import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
-from actorkit.persistence.events import Added
 from actorkit.serialization.model_types import Foreign, is_field_info, is_model
-from actorkit.serialization.models import CLASS_KEY, dumped, layout_of
-from actorkit.serialization.models import described as described_type
+from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of
 
-__all__ = ["Incompatibility", "Schema", "described", "encode_schema", "incompatibilities", "left_out", "schema_of"]
+__all__ = [
+    "Added",
+    "Incompatibility",
+    "Schema",
+    "defaulted_fields",
+    "encode_schema",
+    "format_schema",
+    "incompatibilities",
+    "schema_of",
+]
+
+
+class Added:
+    """The default factory of a field declared with ``added``. Its class marks the field as one that events may lack."""
+
+    __slots__ = ("_make",)
+
+    def __init__(self, make: Callable[[], Any]) -> None:
+        self._make = make
+
+    def __call__(self) -> Any:
+        return self._make()
 
 
 class Shape(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One kind of value that a type writes. A type is some of them: ``int | None`` has two."""
+    """One kind of value that a type can write. A type is a tuple of shapes: ``int | None`` has two."""
 
     kind: str
-    """``int``, ``str``, ``list``, ..., as people know it."""
+    """The name of the kind as error messages show it, such as ``int``, ``str`` or ``list``."""
     values: tuple[bool | int | str, ...] = ()
-    """The only ones, of an enum or ``Literal``."""
+    """The allowed values of an enum or a ``Literal``; empty if every value of the kind is allowed."""
     names: dict[str, int | str] = {}
-    """The members of an enum, with what is stored for each: one more may have renumbered the others."""
+    """The stored value of each enum member, by name. It reveals when a new member has renumbered the others."""
     limits: dict[str, int | float] = {}
     """The constraints, named as in ``msgspec.Meta``."""
     pattern: str | None = None
     parts: tuple[tuple[Shape, ...], ...] = ()
-    """The types of items: one of a list, each of a tuple, key and value of a map."""
+    """The element types: one for a list, one per element for a tuple, and the key and value types for a dict."""
     record: int = 0
-    """The number of the record in its form."""
+    """For the kind ``record``, the index of its ``Record`` in the schema."""
 
 
 Type: TypeAlias = tuple[Shape, ...]
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An event, or a record that stands in one."""
+    """The description of an event class, or of a record class that is nested in it."""
 
     fields: dict[str, Type]
     """The types of the fields, by the names under which they are stored."""
     tag: tuple[str, str | int | None] | None = None
     array: bool = False
-    """True if its values are stored without names, in order."""
+    """True if the fields are stored by position, without their names."""
     omitted: dict[str, str] = {}
-    """Fields that are not written where they have this value."""
+    """The fields that are not written when they have their default, each with that default in encoded form."""
     assumed: tuple[str, ...] = ()
-    """Fields that have a default where they are not written, which nobody has declared to be meant."""
+    """The fields that have a plain default, which a reader assumes if the field is missing. Excludes ``added``."""
     defaults: dict[str, str] = {}
-    """The defaults of fields. Like the attributes below, they concern reading and are not stored."""
+    """The encoded default of each field. Like ``added`` and ``closed``, it concerns only reading and is not stored."""
     added: tuple[str, ...] = ()
-    """Fields that events may lack."""
+    """The fields that stored events may lack, because they were declared with ``added`` or their absence is visible."""
     closed: bool = False
-    """True if unknown fields are refused."""
+    """True if decoding rejects unknown fields."""
 
 
 Schema: TypeAlias = tuple[Record, ...]
-"""The event itself, and the records in it, which refer to each other by their place here."""
+"""The ``Record`` of the event, followed by those nested in it. Records refer to each other by index."""
 
 
 class Incompatibility(NamedTuple):
-    """A part of an event that would be read wrongly, or not at all."""
+    """A part of a stored event that the current class would read wrongly, or could not read."""
 
     field: str
-    """The path to it; empty: the event itself."""
+    """The dotted path of the field; empty for the event as a whole."""
     why: str
     lacking: bool = False
-    """True if the stored form lacks the field."""
+    """True if the stored schema lacks the field."""
     misread: bool = False
-    """True if it would silently be read as something else."""
+    """True if the field would be read as a different value, without an error."""
 
 
 _KINDS: Final[dict[type[inspect.Type], str]] = {
@@ -115,40 +134,40 @@ _ALSO_READS: Final[dict[str, frozenset[str]]] = {
         }
     ),
 }
-"""The kinds that are read besides the own one, since all their values are written so."""
+"""For each kind, the other kinds whose stored values it can always decode."""
 _LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length")
 _NO_MULTIPLE = nan
 
 
-# ---------------------------------------------------------------------------------------------------------- describing
+# ----------------------------------------------------------------------------------------------------------- describing
 
 
 def schema_of(record: type[msgspec.Struct]) -> Schema:
-    """Describes a class, as that of an event, with what it makes of fields that are not there."""
-    return _Description(record).form
+    """Return the schema of a struct class, including the defaults that the class uses for missing fields."""
+    return _SchemaBuilder(record).schema
 
 
-def encode_schema(form: Schema) -> str:
-    """The part of a form that is about what was written, as text: equal for equal forms."""
-    written = [structs.replace(record, defaults={}, added=(), closed=False) for record in form]
+def encode_schema(schema: Schema) -> str:
+    """Return the JSON text that the journal stores for a schema. It omits the attributes that concern only reading."""
+    written = [structs.replace(record, defaults={}, added=(), closed=False) for record in schema]
     return msgspec.json.encode(written).decode()
 
 
-class _Description:
+class _SchemaBuilder:
     def __init__(self, record: type[msgspec.Struct]) -> None:
         self._numbers: dict[int, int] = {}
         self._records: list[Record] = []
         (info,) = inspect.multi_type_info([record])
         self._type(info)
-        self.form: Schema = tuple(self._records)
+        self.schema: Schema = tuple(self._records)
 
     def _type(self, info: inspect.Type) -> Type:
-        """The shapes of a type, in an order that does not depend on how it is written."""
+        """Return the shapes of a type, in an order that does not depend on the order of a union's members."""
         shapes = tuple(self._shapes(info))
         return shapes if len(shapes) == 1 else tuple(sorted(shapes, key=_last_none))
 
     def _shapes(self, info: inspect.Type) -> Iterator[Shape]:
-        match info := described_type(info):
+        match info := described(info):
             case inspect.CustomType(cls=cls) if issubclass(cls, Foreign):
                 yield Shape(cls.__name__)
             case inspect.Metadata():
@@ -156,10 +175,10 @@ class _Description:
             case inspect.UnionType():
                 yield from chain.from_iterable(map(self._shapes, info.types))
             case inspect.LiteralType():
-                yield from _only(info.values)
+                yield from _shapes_of_values(info.values)
             case inspect.EnumType():
                 names = {name: member.value for name, member in sorted(info.cls.__members__.items())}
-                for shape in _only([member.value for member in info.cls]):
+                for shape in _shapes_of_values([member.value for member in info.cls]):
                     yield structs.replace(shape, names=names)
             case inspect.DateTimeType() | inspect.TimeType():
                 kind = "time" if isinstance(info, inspect.TimeType) else "datetime"
@@ -186,7 +205,7 @@ class _Description:
         number = self._numbers.setdefault(id(info), len(self._records))
         if number < len(self._records):
             return number
-        # It may stand in itself: its place is taken first.
+        # Reserve the index first, because a recursive record refers to itself.
         self._records.append(Record({}))
         tuple_like = isinstance(info, inspect.NamedTupleType)
         struct = info if isinstance(info, inspect.StructType) else None
@@ -199,15 +218,15 @@ class _Description:
             for field in fields
             if isinstance(field.default_factory, Added) or defaults.get(field.encode_name) == ""
         )
-        # The class itself, where it is one of ``Box[int]``.
+        # For a generic alias such as ``Box[int]``, take the class ``Box``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls
-        left_out = cls is not None and cls.__struct_config__.omit_defaults
+        omits_defaults = cls is not None and cls.__struct_config__.omit_defaults
         tag = None if struct is None or struct.tag_field is None else (struct.tag_field, struct.tag)
         self._records[number] = Record(
             {field.encode_name: self._type(field.type) for field in fields},
             (CLASS_KEY, layout_of(info.cls).tag) if is_model(info.cls) else tag,
             array,
-            {name: default for name, default in defaults.items() if not array and (left_out or not default)},
+            {name: default for name, default in defaults.items() if not array and (omits_defaults or not default)},
             tuple(name for name in defaults if name not in added),
             defaults,
             added,
@@ -224,8 +243,8 @@ def _limits(info: inspect.Type) -> dict[str, int | float]:
     return {name: limit for name in _LIMITS if (limit := getattr(info, name, None)) is not None}
 
 
-def _only(values: Sequence[bool | int | str | None]) -> Iterator[Shape]:
-    """The shapes of some values."""
+def _shapes_of_values(values: Sequence[bool | int | str | None]) -> Iterator[Shape]:
+    """Yield the shapes that allow exactly these values, one shape for each class among them."""
     for kind in dict.fromkeys(map(type, values)):
         found = [value for value in values if type(value) is kind and value is not None]
         name = "None" if kind is type(None) else "str" if issubclass(kind, str) else kind.__name__
@@ -233,27 +252,27 @@ def _only(values: Sequence[bool | int | str | None]) -> Iterator[Shape]:
 
 
 def _default(field: inspect.Field) -> str:
-    """The value that an absent field gets; empty where programs see that it is absent."""
+    """Return the encoded default of a field; empty if the program sees that the field is absent, as with ``UNSET``."""
     factory = field.default_factory
     if factory is NODEFAULT:
-        return "" if field.default is NODEFAULT else _written(field.default)
-    return _written(factory()) if factory in (list, dict, set) or isinstance(factory, Added) else "made anew"
+        return "" if field.default is NODEFAULT else _encode_default(field.default)
+    return _encode_default(factory()) if factory in (list, dict, set) or isinstance(factory, Added) else "made anew"
 
 
-def _written(value: Any) -> str:
+def _encode_default(value: Any) -> str:
     return msgspec.msgpack.encode(value, order="deterministic", enc_hook=dumped).hex()
 
 
 # ------------------------------------------------------------------------------------------------------------ comparing
 
 
-def incompatibilities(form: Schema, stored: str) -> list[Incompatibility]:
-    """Lists what a class of this form would read wrongly, or not at all, of events that have the stored one."""
-    return list(_Comparison(form, msgspec.json.decode(stored, type=Schema)).all())
+def incompatibilities(schema: Schema, stored: str) -> list[Incompatibility]:
+    """List what a class with this ``schema`` would misread, or fail to read, in events of the ``stored`` schema."""
+    return list(_Comparison(schema, msgspec.json.decode(stored, type=Schema)).all())
 
 
 class _Comparison:
-    """Goes through the form of a class and a stored one, side by side."""
+    """A parallel walk through the schema of a current class and a stored schema."""
 
     def __init__(self, own: Schema, stored: Schema) -> None:
         self._own = own
@@ -266,11 +285,11 @@ class _Comparison:
 
     def _types(self, own: Type, stored: Type, path: str) -> Iterator[Incompatibility]:
         for shape in stored:
-            if others := ", ".join(_other_members(own, shape)):
+            if others := ", ".join(_misread_members(own, shape)):
                 yield Incompatibility(path, others, misread=True)
             elif (reader := self._reader(own, shape)) is None:
-                what = f"{_shown((shape,), self._stored)} is stored"
-                yield Incompatibility(path, f"{what}, which cannot be read as {_shown(own, self._own)}")
+                what = f"{_format_type((shape,), self._stored)} is stored"
+                yield Incompatibility(path, f"{what}, which cannot be read as {_format_type(own, self._own)}")
             elif shape.kind == "record" and reader.kind == "record":
                 yield from self._records(reader.record, shape.record, path)
             else:
@@ -279,18 +298,17 @@ class _Comparison:
                     yield from self._types(part, before, path)
 
     def _reader(self, own: Type, stored: Shape) -> Shape | None:
-        """The shape by which msgspec reads values of the stored one; ``None``: it refuses some or all."""
+        """Return the shape that msgspec would use to decode values of the ``stored`` shape; ``None`` if it can fail."""
         same = [shape for shape in own if shape.kind == stored.kind]
         if stored.kind == "record":
             same = [shape for shape in same if self._same_tag(shape, stored, alone=len(same) == 1)]
         others = [shape for shape in own if stored.kind in _ALSO_READS.get(shape.kind, ())]
         anything = [shape for shape in own if shape.kind == "anything"]
-        return next((shape for shape in anything or same or others if _admits(shape, stored)), None)
+        return next((shape for shape in anything or same or others if _accepts(shape, stored)), None)
 
     def _same_tag(self, own: Shape, stored: Shape, *, alone: bool) -> bool:
         record, before = self._own[own.record], self._stored[stored.record]
-        # Where there is no choice, msgspec reads records without a tag, too.
-        # A Pydantic model's name matters only in a union.
+        # Outside a union, msgspec also reads a record that has no tag, and the name of a Pydantic model is ignored.
         optional = alone and not record.array and (_has_no_own_tag(record) or before.tag is None)
         return record.array == before.array and (record.tag == before.tag or optional)
 
@@ -336,8 +354,11 @@ def _has_no_own_tag(record: Record) -> bool:
     return record.tag is None or record.tag[0] == CLASS_KEY
 
 
-def _other_members(own: Type, stored: Shape) -> Iterator[str]:
-    """Says which members of an enum would be read as others. A text says itself what it means, whatever the name."""
+def _misread_members(own: Type, stored: Shape) -> Iterator[str]:
+    """Describe each stored enum value that the current enum would read as another member.
+
+    Renaming a member with a string value is allowed, because the string itself carries the meaning.
+    """
     names = {name: value for shape in own if shape.kind == stored.kind for name, value in shape.names.items()}
     for name, value in stored.names.items():
         now = [other for other, same in names.items() if same == value]
@@ -349,24 +370,29 @@ def _joined(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
-def _admits(own: Shape, stored: Shape) -> bool:
-    """True if a shape reads all values of a stored one of its kind, apart from their parts."""
+def _accepts(own: Shape, stored: Shape) -> bool:
+    """Return whether the shape ``own`` can read all values of the ``stored`` shape. Element types are not compared."""
     if own.kind == "tuple":
         return len(own.parts) == len(stored.parts)
     if own.values and not (stored.values and set(stored.values) <= set(own.values)):
         return False
     lower, upper = _range(own)
     stored_lower, stored_upper = _range(stored)
-    return lower <= stored_lower and upper <= stored_upper and _has_steps(own, stored) and _matches(own, stored)
+    return (
+        lower <= stored_lower
+        and upper <= stored_upper
+        and _accepts_multiples(own, stored)
+        and _accepts_pattern(own, stored)
+    )
 
 
-def _has_steps(own: Shape, stored: Shape) -> bool:
+def _accepts_multiples(own: Shape, stored: Shape) -> bool:
     step = own.limits.get("multiple_of")
     steps = stored.values or [stored.limits.get("multiple_of", _NO_MULTIPLE)]
     return step is None or all(not isinstance(value, str) and value % step == 0 for value in steps)
 
 
-def _matches(own: Shape, stored: Shape) -> bool:
+def _accepts_pattern(own: Shape, stored: Shape) -> bool:
     pattern = own.pattern
     if pattern is None or pattern == stored.pattern:
         return True
@@ -374,7 +400,7 @@ def _matches(own: Shape, stored: Shape) -> bool:
 
 
 def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
-    """The least value or length, and the greatest with its sign turned; each with whether it is excluded itself."""
+    """Return the lower bound and the negated upper bound of a shape's value or length, each with "is exclusive"."""
     if shape.kind == "tuple" or shape.values:
         sizes = [float(value if not isinstance(value, str) else len(value)) for value in shape.values]
         sizes = sizes or [float(len(shape.parts))]
@@ -388,17 +414,19 @@ def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
     return lower, upper
 
 
-def left_out(form: str, event: bytes) -> Iterator[str]:
-    """Lists the fields that readers of a stored form would take from a default, since the event lacks them."""
-    return _left_out(msgspec.json.decode(form, type=Schema), (Shape("record"),), msgspec.msgpack.decode(event), "")
+def defaulted_fields(schema: str, event: bytes) -> Iterator[str]:
+    """Yield the fields that an encoded ``event`` lacks, and that a reader with the stored ``schema`` would default."""
+    return _defaulted_fields(
+        msgspec.json.decode(schema, type=Schema), (Shape("record"),), msgspec.msgpack.decode(event), ""
+    )
 
 
-def _left_out(form: Schema, type: Type, value: Any, path: str) -> Iterator[str]:
+def _defaulted_fields(schema: Schema, type: Type, value: Any, path: str) -> Iterator[str]:
     kind = value.__class__
     for shape in type:
         parts: Iterable[tuple[Type, Any, str]] = ()
         if shape.kind == "record" and kind is dict:
-            record = form[shape.record]
+            record = schema[shape.record]
             if record.tag is None or value.get(record.tag[0]) == record.tag[1]:
                 lacking = [name for name in record.assumed if name not in value and name not in record.omitted]
                 yield from (_joined(path, name) for name in lacking)
@@ -411,27 +439,27 @@ def _left_out(form: Schema, type: Type, value: Any, path: str) -> Iterator[str]:
             types = repeat(shape.parts[0]) if shape.kind == "list" else shape.parts
             parts = [(each, part, path) for each, part in zip(types, value, strict=False)]
         for part in parts:
-            yield from _left_out(form, *part)
+            yield from _defaulted_fields(schema, *part)
 
 
-# -------------------------------------------------------------------------------------------------------------- showing
+# ----------------------------------------------------------------------------------------------------------- formatting
 
 
-def described(stored: str) -> str:
-    """The fields of a stored form as people write them, as in ``cents: int, note: str``."""
-    form = msgspec.json.decode(stored, type=Schema)
-    return ", ".join(f"{name}: {_shown(type, form)}" for name, type in form[0].fields.items())
+def format_schema(stored: str) -> str:
+    """Format the fields of a stored schema for people, as in ``cents: int, note: str``."""
+    schema = msgspec.json.decode(stored, type=Schema)
+    return ", ".join(f"{name}: {_format_type(type, schema)}" for name, type in schema[0].fields.items())
 
 
-def _shown(type: Type, form: Schema) -> str:
-    return " | ".join(_shown_shape(shape, form) for shape in type)
+def _format_type(type: Type, schema: Schema) -> str:
+    return " | ".join(_format_shape(shape, schema) for shape in type)
 
 
-def _shown_shape(shape: Shape, form: Schema) -> str:
+def _format_shape(shape: Shape, schema: Schema) -> str:
     if shape.values:
         return " | ".join(map(repr, shape.values))
     if shape.kind == "record":
-        return f"{{{', '.join(form[shape.record].fields)}}}"
-    parts = f"[{', '.join(_shown(part, form) for part in shape.parts)}]" if shape.parts else ""
+        return f"{{{', '.join(schema[shape.record].fields)}}}"
+    parts = f"[{', '.join(_format_type(part, schema) for part in shape.parts)}]" if shape.parts else ""
     limits = f" ({', '.join(f'{name} {limit}' for name, limit in shape.limits.items())})" if shape.limits else ""
     return f"{shape.kind}{parts}{limits}"

@@ -1,4 +1,4 @@
-"""Sealed values: ciphertext that entities, workflows and tables store like any other value. Pure."""
+"""Sealed values: ciphertext that entities, workflows and tables store like any other value."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Sealed(msgspec.Struct, Generic[T_co], frozen=True, gc=False):
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
-        """Lets a Pydantic model have sealed fields."""
+        """Return the Pydantic schema of ``Sealed``, so that a model can have sealed fields."""
         from pydantic_core import core_schema
 
         def validate(value: Any) -> Any:
@@ -45,7 +45,7 @@ class Sealed(msgspec.Struct, Generic[T_co], frozen=True, gc=False):
 
 
 def with_sealed_hidden(plain: Any) -> Any:
-    """Replaces each sealed value in JSON-like data with a short text, such as ``<sealed 5f1c09ab>``."""
+    """Replace each sealed value in JSON-like data with a short text, such as ``<sealed 5f1c09ab>``."""
     try:
         # Encoding is much faster than the walk, and most values contain nothing sealed.
         return _hidden(plain) if _KEY.encode() in msgspec.json.encode(plain) else plain

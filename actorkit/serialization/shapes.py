@@ -1,9 +1,10 @@
-"""Keeps the types of the values in a model's ``Any`` fields, such as the result of ``model_dump()``. Pure.
+"""Preserves the Python types of the values in a Pydantic model's ``Any`` fields, such as a ``model_dump()`` result.
 
-MessagePack would return a ``Decimal`` as text and a tuple as a list. So the value is stored in that plain form, which
-upcasters and JSON columns can read, and its *shape* is stored beside it. The shape of a single value is the name of its
+MessagePack would return a ``Decimal`` as a string and a tuple as a list. So the value is stored in that plain form,
+which upcasters and JSON columns can read, and its *shape* is stored beside it. The shape of a scalar is the name of its
 class. The shape of a collection is a list: the name of its class, and then the key or index and the shape of each
-element that has one. A value that needs no help has no shape.
+element that has one. A value that MessagePack preserves has no shape. (``schemas.Shape`` is unrelated: it describes a
+declared type.)
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def flattened(value: Any) -> tuple[Any, Any]:
-    """Returns the value to store, and its shape or ``None``. Values of other classes are left to the encoder."""
+    """Split a value into plain data and its shape, which is ``None`` if the plain data needs no conversion back."""
     cls: Any = UUID if issubclass(value.__class__, UUID) else value.__class__
     if cls not in _SHAPED:
         return value, None
@@ -47,7 +48,7 @@ def flattened(value: Any) -> tuple[Any, Any]:
 
 
 def reshaped(plain: Any, shape: Any) -> Any:
-    """Undoes ``flattened``. A part that no longer fits its shape stays as it is, because an upcaster has changed it."""
+    """Restore a value from the results of ``flattened``. A part that an upcaster has changed stays as it is."""
     with suppress(msgspec.ValidationError, TypeError):
         if isinstance(shape, str):
             return msgspec.convert(plain, _SINGLE[shape]) if shape in _SINGLE else plain

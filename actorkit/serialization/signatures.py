@@ -1,9 +1,9 @@
-"""The signature of a handler as data: what its arguments and its reply are, and how they are stored and travel.
+"""The signature of a handler as data: how its arguments and its reply are checked, encoded and compared.
 
-Arguments become a map by the names of the parameters, so that they mean the same to a release that has others beside
-them, or in another order. All of them are stored and sent, since a default may change. Where two calls are compared,
-those that have their default are left out: a release that does not know them yet takes the call, and one that has them
-since gives the first answer again.
+Arguments are encoded as a map from parameter names to values, so a release with additional or reordered parameters
+reads them correctly. Arguments that have their default are encoded too, because a default may change. The digest that
+compares two calls omits them. So a release that lacks a new parameter accepts a call that leaves it at its default, and
+a release that has added the parameter still recognizes a repeated call.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ __all__ = ["Signature", "hints_of"]
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
-_LEFT_OPEN: Final[dict[Any, type[Any]]] = {
+_CONCRETE_CLASSES: Final[dict[Any, type[Any]]] = {
     collections.abc.Sequence: list,
     collections.abc.Collection: list,
     collections.abc.Set: set,
 }
-"""Types of parameters that take several kinds of collections, and the one that handlers get."""
+"""For each abstract collection type that a parameter may declare, the concrete class that the handler receives."""
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
 class Signature:
-    """Parameters and reply of one handler. Raises ``DeclarationError`` where they are not declared or not encodable."""
+    """The parameters and the reply of one handler. Raises ``DeclarationError`` for a missing or unserializable type."""
 
     def __init__(
         self, owner: str, function: Callable[..., Any], namespace: Mapping[str, Any], *, bound: bool = True
     ) -> None:
-        """``bound``: the first parameter is given by whoever runs it, and no argument."""
+        """Inspect ``function``. If ``bound`` is true, its first parameter is ``self`` and not an argument of calls."""
         self.name = function.__name__
         self.where = f"{owner}.{self.name}"
         hints = hints_of(self.where, function, namespace)
@@ -54,7 +54,7 @@ class Signature:
             raise DeclarationError(f"{self.where} has no return annotation. Add one, or -> None if it returns nothing.")
         parameters = list(inspect.signature(function).parameters.values())[bound:]
         fields = [self._field(parameter, hints) for parameter in parameters]
-        self._left_open = {name: kind for name in hints if (kind := _kind_left_open(hints[name])) is not None}
+        self._concrete = {name: kind for name in hints if (kind := _concrete_class(hints[name])) is not None}
         self.positional = sum(parameter.kind in _POSITIONAL for parameter in parameters)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is inspect.Parameter.KEYWORD_ONLY)
         self.returns = hints["return"]
@@ -67,25 +67,27 @@ class Signature:
             raise DeclarationError(f"The parameters of {self.where} cannot be serialized: {error}") from error
         self._arguments = Encoding(self._struct, f"The parameters of {self.where} cannot be serialized")
         self.depends_on_schema = self._arguments.depends_on_schema or self.reply.depends_on_schema
-        """See ``Encoding``."""
+        """True if a release with another signature could misread the encoded arguments or reply."""
         self.arguments_are_values = self._arguments.is_value
         self.has_records = self._arguments.has_records
-        """True if there are records among the arguments: another release may know other fields of them."""
+        """True if the arguments contain records, for which another release may declare other fields."""
         info = msgspec.inspect.type_info(self._struct)
         self._plain = plain_fields(info)
-        """The classes of each argument that need no closer look and no copy."""
+        """For each parameter, the classes whose values need neither a round-trip check nor a copy."""
         self._names = [name for name, _ in fields_of(self._struct)]
-        self._in_order = msgspec.defstruct(self.name, self._names, gc=False)
-        """Gives bound arguments their names."""
+        self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
+        """A struct class that takes the bound arguments by position, so that they are encoded with their names."""
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
         self._rest_defaults = [self._defaults[count:] for count in range(len(self._names) + 1)]
-        """The defaults that follow each number of positional arguments."""
+        """At index n, the defaults that complete a call with n positional arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
-        """The parameters in the order of a digest, each with its place and its default."""
+        """The name, index and canonical default of each parameter, sorted by name for the digest."""
         self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
-        """True if calls may mean the same to a release that does not know all of their parts."""
+        """True if a release that lacks some parameters or record fields may still be able to accept a call."""
         self.earlier_arguments: Callable[[str, tuple[Any, ...]], Iterable[tuple[Any, ...]]] | None = None
-        """For arguments that contain a digest: gives those that the same call to this entity type once had."""
+        """A hook for arguments that themselves contain a digest. Given the entity type and the arguments, it yields the
+        arguments that the same call had under earlier defaults.
+        """
 
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
         name, default = parameter.name, parameter.default
@@ -100,26 +102,25 @@ class Signature:
             return name, declared
         encoding = Encoding(declared, f"The parameters of {self.where} cannot be serialized")
         try:
-            default = encoding.store(_of_kind(_kind_left_open(declared), default), name)[1]
+            default = encoding.store(_of_kind(_concrete_class(declared), default), name)[1]
         except TypeError as error:
             raise DeclarationError(
                 f"The default of a parameter of {self.where} does not match its type: {error}"
             ) from error
-        # Whoever gets a default may change it.
+        # A handler may mutate its default, so each call gets a copy.
         make = (lambda: default) if encoding.is_value else (lambda: deepcopy(default))
         return name, declared, msgspec.field(default_factory=make)
 
     def as_record(self) -> type[msgspec.Struct]:
-        """All that calls send, there and back: a record of the arguments and of ``return``."""
+        """Return a struct class with a field for each parameter and one named ``return``, for building a schema."""
         arguments = [(field.name, field.type) for field in msgspec.structs.fields(self._struct)]
         return msgspec.defstruct(self.name, [*arguments, ("return", storable(self.returns))])
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
-        """The arguments in the parameters' order, defaults filled in, sharing nothing mutable with the caller.
+        """Return a call's arguments in parameter order, with defaults filled in and mutable values copied.
 
-        Raises ``TypeError`` where the call does not fit the signature, as a plain call would, or where a value is not
-        of its parameter's declared type, or would be another one at another node: that is told to the caller, before
-        anybody else builds on it.
+        Raises ``TypeError`` if the call does not match the signature, or a value does not have its declared type or
+        would arrive at another node as a different value. So the caller gets the error before the call has any effect.
         """
         if not kwargs and (count := len(args)) <= self.positional:
             filled = args + self._rest_defaults[count]
@@ -131,7 +132,7 @@ class Signature:
         if twice := named.keys() & kwargs.keys():
             raise TypeError(f"{self.where} got two values for {', '.join(map(repr, sorted(twice)))}.")
         named.update(kwargs)
-        for name, kind in self._left_open.items():
+        for name, kind in self._concrete.items():
             if name in named:
                 named[name] = _of_kind(kind, named[name])
         try:
@@ -146,37 +147,37 @@ class Signature:
         try:
             return msgspec.structs.astuple(self._arguments.store(bound)[1])
         except ValueTooLarge as error:
-            raise ValueTooLarge(self._about_arguments(error)) from None
+            raise ValueTooLarge(self._describe_error(error)) from None
         except TypeError as error:
-            raise TypeError(self._about_arguments(error)) from error.__cause__
+            raise TypeError(self._describe_error(error)) from error.__cause__
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
-        """The arguments as they are stored and travel: each of them, since another release may have other defaults."""
-        return self._arguments.encode(self._in_order(*bound))
+        """Encode bound arguments. Defaults are included, because another release may have different ones."""
+        return self._arguments.encode(self._by_position(*bound))
 
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
-        """Decodes arguments. Raises ``TypeError`` where the bytes do not fit the signature."""
+        """Decode encoded arguments. Raises ``TypeError`` if they do not match the signature."""
         try:
             return msgspec.structs.astuple(self._arguments.decode(arguments))
         except UNDECODABLE as error:
-            raise TypeError(self._about_arguments(error)) from error
+            raise TypeError(self._describe_error(error)) from error
 
     def from_json(self, arguments: str) -> tuple[Any, ...]:
-        """Arguments out of a JSON object, in which numbers may stand as text, and moments as seconds.
+        """Read arguments from a JSON object, in which numbers may be strings and datetimes seconds.
 
-        Raises ``TypeError`` where they do not fit the signature.
+        Raises ``TypeError`` if they do not match the signature.
         """
         try:
             given = read_json(arguments.removeprefix("\ufeff"), self._struct)
             return msgspec.structs.astuple(self._arguments.store(given)[1])
         except (*UNDECODABLE, TypeError) as error:
-            raise TypeError(self._about_arguments(error)) from error
+            raise TypeError(self._describe_error(error)) from error
 
     def decode_sent(self, arguments: bytes, digest: bytes) -> tuple[Any, ...]:
-        """Reads the arguments of a call that another release may have made, with more parameters or fields of records.
+        """Decode the arguments of a call from a release that may have more parameters or record fields.
 
-        What is not known here is left out where the call means the same without it, by its ``digest``: where it had its
-        default. Raises as ``decode``, and where something would be lost.
+        An unknown parameter or field is dropped if the call's ``digest`` shows that it had its default. Raises
+        ``TypeError`` if the arguments do not match the signature, or if dropping would lose a value.
         """
         try:
             args = self.decode(arguments)
@@ -192,18 +193,18 @@ class Signature:
             if self.digest(args) != digest and digest not in self.earlier_digests(args):
                 raise
             return args
-        # The digest alone does not tell: what is a default here may have been none there.
+        # A different digest alone proves no loss: the sender may have different defaults.
         may_lack = self.has_records and self.digest(args) != digest
-        lacks = may_lack and Counter(_names_in(arguments)) - Counter(_names_in(self.encode(args)))
+        lacks = may_lack and Counter(_keys_in(arguments)) - Counter(_keys_in(self.encode(args)))
         if lacks and digest not in self.earlier_digests(args):
             raise TypeError("the node runs another release, which does not know all the fields that were sent")
         return args
 
-    def _about_arguments(self, error: Exception) -> str:
+    def _describe_error(self, error: Exception) -> str:
         return f"{self.where}: {error}".replace("at `$.", "at `").replace("at `", "in the argument `")
 
     def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
-        """Tells calls that mean something else apart, and those of another handler."""
+        """Return a digest of the handler's name and the arguments that differ from their defaults."""
         values: list[Any] = [self.name]
         for name, place, default in self._by_name:
             if (value := canonical(bound[place], defaults)) != default:
@@ -211,14 +212,14 @@ class Signature:
         return blake2b(_encode(values), digest_size=16).digest()
 
     def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
-        """Yields the digests that this call had while a field's default was another one, such as yesterday's date."""
+        """Yield the digests that this call had while a field had another default, such as yesterday's date."""
         if self.earlier_arguments is not None:
             yield from map(self.digest, self.earlier_arguments(entity_type, bound))
         elif self.has_records:
             yield from (self.digest(bound, defaults) for defaults in earlier_defaults(bound))
 
     def is_digest_of(self, stored: bytes, bound: tuple[Any, ...], entity_type: str = "") -> bool:
-        """True if the digest stored with an idempotency key is that of this call, whichever release stored it."""
+        """Return whether the digest stored with an idempotency key is that of this call, in any release's format."""
         if stored == self.digest(bound) or stored in self.earlier_digests(bound, entity_type):
             return True
         # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
@@ -229,7 +230,7 @@ class Signature:
         return True
 
     def taking_bound(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """The handler's function, callable with its instance, if it has one, and arguments as ``bind`` gives them."""
+        """Wrap ``function`` so that it takes keyword-only arguments by position, in the order that ``bind`` returns."""
         if not self.keyword_only:
             return function
 
@@ -240,7 +241,7 @@ class Signature:
         return invoke
 
     def taking_copies(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """The same for a handler, which may change its arguments and may run again: it gets fresh copies each time."""
+        """Like ``taking_bound``, but pass fresh copies: a handler may mutate its arguments and then be run again."""
         invoke = self.taking_bound(method)
 
         def with_copies(actor: Any, *bound: Any) -> Any:
@@ -250,7 +251,7 @@ class Signature:
 
 
 def hints_of(where: str, function: Callable[..., Any], namespace: Mapping[str, Any]) -> dict[str, Any]:
-    """The types that a function is annotated with. Raises ``DeclarationError`` for one that cannot be resolved."""
+    """Return the resolved type annotations of a function. Raises ``DeclarationError`` if one cannot be resolved."""
     try:
         return get_type_hints(function, localns=dict(namespace), include_extras=True)
     except NameError as error:
@@ -260,26 +261,26 @@ def hints_of(where: str, function: Callable[..., Any], namespace: Mapping[str, A
         ) from error
 
 
-def _kind_left_open(declared: Any) -> type[Any] | None:
-    """The kind of collection that handlers get where the type of a parameter, as ``Sequence[str]``, does not say it."""
+def _concrete_class(declared: Any) -> type[Any] | None:
+    """Return the concrete class that handlers get for an abstract type such as ``Sequence[str]``, or ``None``."""
     origin = get_origin(declared)
     if origin in (Annotated, Union, UnionType):
-        return next(filter(None, map(_kind_left_open, get_args(declared))), None)
-    return _LEFT_OPEN.get(origin or declared) if isinstance(origin or declared, type) else None
+        return next(filter(None, map(_concrete_class, get_args(declared))), None)
+    return _CONCRETE_CLASSES.get(origin or declared) if isinstance(origin or declared, type) else None
 
 
 def _of_kind(kind: type[Any] | None, value: Any) -> Any:
-    """The value, or what a tuple or frozenset becomes for a handler that does not insist on one."""
+    """Convert a tuple or frozenset to the collection class ``kind``, if one is given. Return other values unchanged."""
     return value if kind is None or type(value) not in (tuple, frozenset) else kind(value)
 
 
-def _names_in(arguments: bytes) -> Iterator[Any]:
-    """The names in all maps."""
-    left = [msgspec.msgpack.decode(arguments)]
-    while left:
-        part = left.pop()
+def _keys_in(arguments: bytes) -> Iterator[Any]:
+    """Yield the keys of all maps in the encoded arguments, at any depth."""
+    pending = [msgspec.msgpack.decode(arguments)]
+    while pending:
+        part = pending.pop()
         if isinstance(part, dict):
             yield from part
-            left += part.values()
+            pending += part.values()
         elif isinstance(part, list):
-            left += part
+            pending += part

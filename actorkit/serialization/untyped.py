@@ -1,8 +1,8 @@
-"""Untyped values as MessagePack: for what no type is declared of, as the facts of a refusal.
+"""MessagePack encoding for values that have no declared type, such as the details of a rejection.
 
-Beyond what MessagePack has itself, tuples, sets, moments, durations, decimals and UUIDs come back as they were.
-Whatever else would come back as something poorer, and is refused. So are members of enums that are numbers: these may
-stand for others in another release, and nothing is declared that would tell.
+Extension types preserve tuples, sets, dates, times, durations, decimals and UUIDs. A value of any other class that
+MessagePack lacks is rejected, because it would be read back as a different value. That includes members of numeric
+enums: another release could give the number another meaning, and there is no schema to detect that.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ _CODES: Final[tuple[type[Any], ...]] = (
     *(tuple, set, frozenset),
     *(datetime, date, time, timedelta, Decimal, UUID),
 )
-"""MessagePack's own extensions: the code of each is its place here, so new ones go to the end."""
+"""The classes that are encoded as MessagePack extensions. The index is the stored code, so add new ones at the end."""
 _COLLECTIONS: Final = 3
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def tagged(value: Any, name: str) -> Any:
-    """The value in a form that an encoder of MessagePack takes.
+    """Return ``value`` with MessagePack extensions in place of the parts whose class MessagePack would lose.
 
-    Raises ``TypeError`` for what has none; ``name`` is that of the value, for the text.
+    Raises ``TypeError`` for a part that cannot be encoded. The message calls the value ``name``.
     """
     cls = type(value)  # pyright: ignore[reportUnknownVariableType]
     if cls in _PLAIN:
@@ -62,7 +62,7 @@ def tagged(value: Any, name: str) -> Any:
 
 
 def restored(code: int, data: memoryview) -> Any:
-    """Reads an extension; for a decoder's ``ext_hook``. Raises ``ValueError`` for one that is not known."""
+    """Decode an extension from ``tagged``, as msgspec's ``ext_hook``. Raises ``ValueError`` for an unknown code."""
     if not 0 <= code < len(_CODES):
         raise ValueError(f"The MessagePack extension type {code} is unknown.")
     return cast("object", msgspec.msgpack.decode(data, type=_CODES[code], ext_hook=restored))

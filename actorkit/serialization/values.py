@@ -1,9 +1,11 @@
-"""Meaning: whether a value is still itself once its bytes have been read again, and which values are equal.
+"""Inspection of values: whether a value survives serialization, and which values count as equal.
 
-Encoding may alter a value in silence: a subclass comes back as its base, a ``defaultdict`` as a ``dict``, midnight in
-Berlin as the evening before. ``find_alteration`` finds that out by comparing the value with what has come back. ``canonical``
-gives equal values equal bytes: the order of a set, a field more that has its default, or the zeros at the end of a
-``Decimal`` make no difference. Pure.
+Serialization can silently alter a value: a subclass is read back as its base class, a ``defaultdict`` as a ``dict``,
+and midnight in Berlin as the previous evening in UTC. ``find_alteration`` detects this by comparing the original with
+the decoded copy.
+
+``canonical`` maps equal values to equal bytes, for digests. It ignores the order of a set, fields that have their
+default, and the trailing zeros of a ``Decimal``.
 """
 
 from __future__ import annotations
@@ -37,12 +39,12 @@ __all__ = [
 ]
 
 NO_DEFAULT: Final = object()
-"""Stands for the default of a field that has none."""
+"""The placeholder that ``fields_of`` gives as the default of a required field."""
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
-"""Classes for which an equal value will do: 5 becomes 5.0, a member of an ``IntEnum`` its number."""
+"""A value may be read back as an equal value of one of these classes: 5 as 5.0, an ``IntEnum`` member as an int."""
 _SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
-"""Database drivers return their own subclass of ``UUID``."""
+"""The classes that an equal value may be read back as. Database drivers return their own subclass of ``UUID``."""
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
@@ -53,76 +55,75 @@ _SHOWN_CHARS: Final = 100
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-# ------------------------------------------------------------------------------------------------ what has been altered
+# ---------------------------------------------------------------------------------------------------------- round trips
 
 
-def find_alteration(meant: Any, kept: Any, name: str = "") -> str | None:
-    """Says what of a value is not as it was in what has come back; ``None``: nothing.
+def find_alteration(original: Any, decoded: Any, name: str = "") -> str | None:
+    """Describe how the ``decoded`` copy differs from the ``original``, or return ``None`` if it is the same value.
 
-    ``name`` is that of the value, for the text. Many values of one class are compared together, which makes this quick
-    for large ones.
+    The description calls the value ``name``. Elements of one class are compared in bulk, so large values are fast.
     """
-    return _altered([meant], [kept], name)
+    return _altered([original], [decoded], name)
 
 
-def _altered(meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None:
-    """Compares pairs of values, all of which are found under this name."""
-    classes = {*map(type, meant)}
-    others = {*map(type, kept)}
-    if (classes | others <= _EQUAL_IS_ENOUGH or (classes == others and classes <= _ATOMS)) and meant == kept:
+def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
+    """Compare originals with their decoded copies, pair by pair. All pairs are found under the path ``name``."""
+    classes = {*map(type, original)}
+    others = {*map(type, decoded)}
+    if (classes | others <= _EQUAL_IS_ENOUGH or (classes == others and classes <= _ATOMS)) and original == decoded:
         return None
     for cls in classes:
-        these, those = meant, kept
+        originals, copies = original, decoded
         if len(classes) > 1:
-            these = [one for one in meant if type(one) is cls]
-            those = [other for one, other in zip(meant, kept, strict=True) if type(one) is cls]
-            if cls in _ATOMS and _altered(these, those, name) is None:
+            originals = [one for one in original if type(one) is cls]
+            copies = [other for one, other in zip(original, decoded, strict=True) if type(one) is cls]
+            if cls in _ATOMS and _altered(originals, copies, name) is None:
                 continue
-        for one, other in zip(these, those, strict=True) if len(classes) > 1 or others != classes else ():
+        for one, other in zip(originals, copies, strict=True) if len(classes) > 1 or others != classes else ():
             is_alike = one == other if type(other) in _SUBCLASS_IS_ENOUGH else is_same_model(cls, type(other))
             if type(other) is not cls and not is_alike:
-                return _differs(name, one, other)
-        if (why := _altered_of(cls, these, those, name)) is not None:
+                return _describe_difference(name, one, other)
+        if (why := _altered_of(cls, originals, copies, name)) is not None:
             return why
     return None
 
 
-def _altered_of(cls: Any, meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None:
-    """Compares pairs whose first are all of this class, and whose second are too or equal the first."""
+def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
+    """Compare originals of the class ``cls`` with decoded copies whose class has already been accepted."""
     if issubclass(cls, dict):
-        return _altered_elements(meant, kept, f"a key of {name}") or _altered_elements(
-            [each.values() for each in meant], [each.values() for each in kept], f"{name}[...]"
+        return _altered_elements(original, decoded, f"a key of {name}") or _altered_elements(
+            [each.values() for each in original], [each.values() for each in decoded], f"{name}[...]"
         )
     if issubclass(cls, set | frozenset):
-        ordered = [{each: each for each in some} for some in kept]
-        matched = [[known.get(each, each) for each in some] for some, known in zip(meant, ordered, strict=True)]
-        return _altered_elements(meant, matched, f"{name}[...]")
+        ordered = [{each: each for each in some} for some in decoded]
+        matched = [[known.get(each, each) for each in some] for some, known in zip(original, ordered, strict=True)]
+        return _altered_elements(original, matched, f"{name}[...]")
     if issubclass(cls, list | tuple):
-        return _altered_elements(meant, kept, f"{name}[...]")
-    if is_model(cls) and (why := _altered_beside_fields(cls, meant, kept, name)) is not None:
+        return _altered_elements(original, decoded, f"{name}[...]")
+    if is_model(cls) and (why := _altered_beside_fields(cls, original, decoded, name)) is not None:
         return why
     if fields := fields_of(cls):
-        # Where records are equal, so are their numbers and texts: those need no look of their own.
-        names = _deep_fields(cls) if meant == kept else [field for field, _ in fields]
+        # If the records are equal, so are their numbers and strings. Only the other fields need a check.
+        names = _deep_fields(cls) if original == decoded else [field for field, _ in fields]
         for field in names:
             get = attrgetter(field)
-            why = _altered([*map(get, meant)], [*map(get, kept)], f"{name}.{field}" if name else field)
+            why = _altered([*map(get, original)], [*map(get, decoded)], f"{name}.{field}" if name else field)
             if why is not None:
                 return why
         return None
-    # Of equal decimals one may have more zeros, as prices do.
-    seen: Any = _on_the_clock if issubclass(cls, datetime | time) else str if issubclass(cls, Decimal) else _itself
-    for one, other in zip(meant, kept, strict=True):
-        # What does not even equal itself is no number.
+    # Equal decimals can differ in their trailing zeros, which matter in a price.
+    seen: Any = _local_time if issubclass(cls, datetime | time) else str if issubclass(cls, Decimal) else _identity
+    for one, other in zip(original, decoded, strict=True):
+        # NaN does not equal itself, and is not altered.
         if seen(one) != seen(other) and one == one:
-            return _differs(name, one, other)
+            return _describe_difference(name, one, other)
     return None
 
 
-def _altered_beside_fields(cls: Any, meant: Sequence[Any], kept: Sequence[Any], name: str) -> str | None:
-    """Compares the private attributes and the extra fields of Pydantic models."""
+def _altered_beside_fields(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
+    """Compare the private attributes and the extra fields of Pydantic models with those of their decoded copies."""
     for attribute in cls.__private_attributes__:
-        for one, other in zip(meant, kept, strict=True):
+        for one, other in zip(original, decoded, strict=True):
             if getattr(one, attribute, None) != getattr(other, attribute, None):
                 return (
                     f"{name or cls.__name__}.{attribute} is a private attribute, which is not stored. Make it a field, "
@@ -130,89 +131,91 @@ def _altered_beside_fields(cls: Any, meant: Sequence[Any], kept: Sequence[Any], 
                 )
     if cls.model_config.get("extra") != "allow":
         return None
-    return _altered([each.model_extra for each in meant], [each.model_extra for each in kept], f"{name}.model_extra")
+    return _altered(
+        [each.model_extra for each in original], [each.model_extra for each in decoded], f"{name}.model_extra"
+    )
 
 
-def _altered_elements(meant: Sequence[Collection[Any]], kept: Sequence[Collection[Any]], name: str) -> str | None:
-    if [*map(len, meant)] != [*map(len, kept)]:
+def _altered_elements(original: Sequence[Collection[Any]], decoded: Sequence[Collection[Any]], name: str) -> str | None:
+    if [*map(len, original)] != [*map(len, decoded)]:
         return (
             f"{name.removesuffix('[...]').removeprefix('a key of ')} would be read back with a different number of "
             "elements"
         )
-    return _altered([*chain.from_iterable(meant)], [*chain.from_iterable(kept)], name)
+    return _altered([*chain.from_iterable(original)], [*chain.from_iterable(decoded)], name)
 
 
-def _on_the_clock(moment: datetime | time) -> tuple[object, ...]:
-    """The reading of a clock on the wall there, and how far it is from UTC."""
-    zone = moment.utcoffset()
-    return moment.replace(tzinfo=None, fold=0), zone, moment.fold if zone is None else 0
+def _local_time(value: datetime | time) -> tuple[object, ...]:
+    """Return the local time and the UTC offset of a datetime or time. The round trip must preserve both."""
+    zone = value.utcoffset()
+    return value.replace(tzinfo=None, fold=0), zone, value.fold if zone is None else 0
 
 
-def _differs(name: str, meant: Any, kept: Any) -> str:
+def _describe_difference(name: str, original: Any, decoded: Any) -> str:
     return (
-        f"{name or 'the value'} is {repr(meant)[:_SHOWN_CHARS]}, but would be read back as "
-        f"{repr(kept)[:_SHOWN_CHARS]}{_remedy(meant.__class__, kept.__class__)}"
+        f"{name or 'the value'} is {repr(original)[:_SHOWN_CHARS]}, but would be read back as "
+        f"{repr(decoded)[:_SHOWN_CHARS]}{_remedy(original.__class__, decoded.__class__)}"
     )
 
 
-def _remedy(meant: type[Any], kept: type[Any]) -> str:
-    if (meant, kept) == (tuple, list):
+def _remedy(original: type[Any], decoded: type[Any]) -> str:
+    if (original, decoded) == (tuple, list):
         return ". Declare it as tuple[...] to keep it"
-    if meant is kept:
+    if original is decoded:
         return ""
-    if issubclass(meant, kept):
-        return f". A subclass is not stored, so convert the {meant.__name__} to a plain {kept.__name__}"
-    if meant in _EQUAL_IS_ENOUGH or meant in (list, dict):
-        return f". Give a value of the declared type, {kept.__name__}, also as a default"
-    if kept in (str, int, list, dict):
-        return f". Declare the type {meant.__name__} there, or give the value in its JSON form"
+    if issubclass(original, decoded):
+        return f". A subclass is not stored, so convert the {original.__name__} to a plain {decoded.__name__}"
+    if original in _EQUAL_IS_ENOUGH or original in (list, dict):
+        return f". Give a value of the declared type, {decoded.__name__}, also as a default"
+    if decoded in (str, int, list, dict):
+        return f". Declare the type {original.__name__} there, or give the value in its JSON form"
     return ""
 
 
 def find_shared_object(value: Any) -> str | None:
-    """Says what is in two places of a value and can be changed, so that it would come back as two; ``None``: nothing.
+    """Describe a mutable object that occurs twice in ``value``, or return ``None`` if there is none.
 
-    Whoever changes it in one place has changed it in the other, and then has not any more.
+    Such an object would be decoded as two separate objects, so a later change would reach only one of them.
     """
     known: list[tuple[str, set[int]]] = []
-    left: list[tuple[str, Sequence[Any]]] = [("", [value])]
-    while left:
-        name, some = left.pop()
+    pending: list[tuple[str, Sequence[Any]]] = [("", [value])]
+    while pending:
+        name, some = pending.pop()
         classes: set[Any] = {*map(type, some)}
         for cls in classes - _ATOMS:
-            these = [each for each in some if type(each) is cls]
-            if not _is_fixed(cls):
-                ids = {*map(id, these)}
+            originals = [each for each in some if type(each) is cls]
+            if not _is_immutable(cls):
+                ids = {*map(id, originals)}
                 places = [place for place, others in known if not ids.isdisjoint(others)]
-                if len(ids) < len(these) or places:
+                if len(ids) < len(originals) or places:
                     return (
                         f"{name} is the same object as {(*places, name)[0]}, but would be read back as a separate copy"
                     )
                 known.append((name, ids))
             if issubclass(cls, dict):
-                left.append((f"{name}[...]", [*chain.from_iterable(each.values() for each in these)]))
+                pending.append((f"{name}[...]", [*chain.from_iterable(each.values() for each in originals)]))
             elif issubclass(cls, list | tuple):
-                left.append((f"{name}[...]", [*chain.from_iterable(these)]))
+                pending.append((f"{name}[...]", [*chain.from_iterable(originals)]))
             else:
                 names = _deep_fields(cls)
-                left += [(f"{name}.{each}" if name else each, [*map(attrgetter(each), these)]) for each in names]
+                pending += [(f"{name}.{each}" if name else each, [*map(attrgetter(each), originals)]) for each in names]
     return None
 
 
 @cache
-def _is_fixed(cls: Any) -> bool:
-    """True if values of this class cannot be changed, though what is in them perhaps can."""
+def _is_immutable(cls: Any) -> bool:
+    """Return whether instances of this class are immutable at the top level. Their elements may be mutable."""
     return cls.__struct_config__.frozen if issubclass(cls, msgspec.Struct) else cls.__hash__ is not None
 
 
-# ------------------------------------------------------------------------------------------------------ which are equal
+# ----------------------------------------------------------------------------------------------------- canonical values
 
 
 def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
-    """Plain values that are equal, and have equal bytes, for whatever equals ``value``.
+    """Convert ``value`` to built-in types such that equal values are encoded as equal bytes.
 
-    Of a moment its zone counts, since a program can tell. Fields of records that have their default are left out, so
-    that a later release, which has more of them, gives the same. ``defaults`` replaces the canonical
+    The UTC offset of a datetime is kept, because a program can observe it. Record fields that have their default are
+    omitted, so that a later release with additional fields gets the same result. ``defaults`` replaces the canonical
     results of default factories, by the ``id`` of each factory.
     """
     cls: Any = value.__class__
@@ -236,44 +239,47 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     if is_model(cls):
         return _canonical_model(value, defaults)
     if fields := fields_of(cls):
-        meant: dict[str, Any] = {}
+        explicit: dict[str, Any] = {}
         for name, default in sorted(fields):
             each = canonical(getattr(value, name), defaults)
-            usual = defaults[id(default)] if defaults and id(default) in defaults else canonical(default())
-            if each is not msgspec.UNSET and each != usual:
-                meant[name] = each
-        # Records of a union may have equal fields, and are told by their tags.
+            default_value = defaults[id(default)] if defaults and id(default) in defaults else canonical(default())
+            if each is not msgspec.UNSET and each != default_value:
+                explicit[name] = each
+        # Two record classes in a union may have equal fields. Their tags distinguish them.
         tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
-        return {**({} if tag is None else {"": tag}), **meant}
+        return {**({} if tag is None else {"": tag}), **explicit}
     if isinstance(value, list | tuple):
         return [canonical(each, defaults) for each in cast("list[Any]", value)]
     return value
 
 
 def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any, Any]:
-    """The same as for a dataclass with these fields. A discriminator always counts, as the tag of a struct does."""
+    """Return the canonical value of a Pydantic model: that of a dataclass with its fields, plus any discriminator."""
     layout = layout_of(model.__class__)
     varying = _varying_defaults(model.__class__)
-    meant: dict[Any, Any] = {}
+    explicit: dict[Any, Any] = {}
     for name, default in sorted(fields_of(model.__class__)):
-        value, usual = getattr(model, name), NO_DEFAULT if name in varying else default()
+        value, default_value = getattr(model, name), NO_DEFAULT if name in varying else default()
         if name in layout.foreign:
-            if value != usual:
-                meant[name] = canonical(layout.foreign[name].dump(value))
-        elif (each := canonical(value, defaults)) != canonical(usual) or name in layout.constants:
-            meant[name] = each
-    return {**meant, **canonical(model.model_extra or {})}
+            if value != default_value:
+                explicit[name] = canonical(layout.foreign[name].dump(value))
+        elif (each := canonical(value, defaults)) != canonical(default_value) or name in layout.constants:
+            explicit[name] = each
+    return {**explicit, **canonical(model.model_extra or {})}
 
 
 @cache
 def _varying_defaults(model: Any) -> frozenset[str]:
-    """The fields whose default may differ between calls, such as ``date.today``. A digest must not depend on it."""
+    """Return the fields whose default can differ between calls, as with ``date.today``. Digests never omit them."""
     generated = layout_of(model).generated
     return frozenset(name for name, default in fields_of(model) if name in generated and _may_vary(default()))
 
 
 def _may_vary(generated: Any) -> bool:
-    """Collections and records have a factory because they are mutable. A single value has one because it varies."""
+    """Guess from one result whether a default factory gives varying results.
+
+    Collections and records have a factory because they are mutable. A scalar has one because it varies.
+    """
     if is_model(generated.__class__):
         return bool(_varying_defaults(generated.__class__))
     return values_in(generated) is None
@@ -285,24 +291,24 @@ def _canonical_decimal(value: Decimal) -> Any:
     sign, digits, exponent = value.as_tuple()
     assert isinstance(exponent, int)
     shown = "".join(map(str, digits)).lstrip("0")
-    kept = shown.rstrip("0")
-    return [sign, kept, exponent + len(shown) - len(kept)] if kept else 0
+    significant = shown.rstrip("0")
+    return [sign, significant, exponent + len(shown) - len(significant)] if significant else 0
 
 
 def is_deeper_than(value: Any, levels: int) -> bool:
-    """True if records and collections are nested in more than this many levels, or contain themselves."""
+    """Return whether records and collections in ``value`` are nested more than ``levels`` deep, or form a cycle."""
     level = [value]
     for _ in range(levels + 1):
         inner = [parts for parts in map(values_in, level) if parts is not None]
         if not inner:
             return False
-        # By identity, so that an object in many places is followed once.
+        # Deduplicate by identity, so that an object that occurs many times is followed once.
         level = [*{id(part): part for part in chain.from_iterable(inner) if type(part) not in _ATOMS}.values()]
     return True
 
 
 def values_in(value: Any) -> Iterable[Any] | None:
-    """The values in a record or a collection; ``None`` for anything else."""
+    """Return the values directly inside a record or a collection, or ``None`` if ``value`` is neither."""
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
         return chain(mapping, mapping.values())
@@ -313,7 +319,7 @@ def values_in(value: Any) -> Iterable[Any] | None:
 
 
 def named_values_in(value: Any) -> Iterable[tuple[str, Any]]:
-    """The values that a value is made of, each under the name that it has in a program's text."""
+    """Return the values directly inside ``value``, each with its accessor, such as ``.name`` or ``[0]``."""
     if isinstance(value, dict):
         mapping: dict[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
         return [(f"[{key!r}]", each) for key, each in mapping.items()]
@@ -324,8 +330,10 @@ def named_values_in(value: Any) -> Iterable[tuple[str, Any]]:
 
 @cache
 def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
-    """The fields of a record (struct, dataclass, attrs, ``NamedTuple``), each with what gives its default; of anything
-    else none."""
+    """Return the name and the default factory of each field of a record class; empty for other classes.
+
+    A record is a struct, a dataclass, an attrs class, a ``NamedTuple`` or a Pydantic model.
+    """
     try:
         info = info_of(cls)
     except (TypeError, NameError):
@@ -337,14 +345,14 @@ def fields_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
 
 @cache
 def factories_of(cls: Any) -> tuple[tuple[str, Callable[[], Any]], ...]:
-    """The fields of a record that have a ``default_factory``, each with it. Pydantic models are left out."""
+    """Return the name and the factory of each field that declares a ``default_factory``; empty for a Pydantic model."""
     fields = () if is_model(cls) else fields_of(cls)
-    return tuple((name, default) for name, default in fields if getattr(default, "func", None) is not _itself)
+    return tuple((name, default) for name, default in fields if getattr(default, "func", None) is not _identity)
 
 
 @cache
 def _deep_fields(cls: Any) -> tuple[str, ...]:
-    """The fields of a record that are declared as more than numbers and texts."""
+    """Return the fields of a record class that can hold something other than numbers, strings, bytes and ``None``."""
     known = {name for name, _ in fields_of(cls)}
     info: Any = info_of(cls) if known else None
     return tuple(field.name for field in info.fields if not _is_flat(field.type)) if known else ()
@@ -359,8 +367,8 @@ def _is_flat(declared: inspect.Type) -> bool:
 def _default_of(field: inspect.Field) -> Callable[[], Any]:
     if field.default_factory is not msgspec.NODEFAULT:
         return cast("Callable[[], Any]", field.default_factory)
-    return partial(_itself, NO_DEFAULT if field.default is msgspec.NODEFAULT else field.default)
+    return partial(_identity, NO_DEFAULT if field.default is msgspec.NODEFAULT else field.default)
 
 
-def _itself(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value

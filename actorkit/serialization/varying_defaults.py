@@ -1,11 +1,12 @@
-"""The digests that a value had while a ``default_factory``, such as ``date.today``, gave another default. Pure.
+"""Guesses at the earlier results of a ``default_factory`` such as ``date.today``, for comparing digests of calls.
 
-``canonical`` leaves out the fields of dataclasses and structs that have their default, so midnight can change a digest.
-New digests cannot simply include such fields, because nodes of release 0.1.1 compare them too. Instead, a digest that
-does not match is compared with those that the same value had under earlier defaults.
+``canonical`` omits the fields of dataclasses and structs that have their default. So if the default changes at
+midnight, the digest of the same value changes too. New digests cannot simply include such fields, because nodes of
+release 0.1.1 compare them. Instead, a digest that does not match is compared with the digests that the same value had
+under earlier defaults.
 
-A digest does not say which value it left out. So only dates and datetimes before the present default are taken for
-earlier defaults. For other types that would hide real differences, as with ``default_factory=Decimal``.
+A digest does not show which value it omitted. So only dates and datetimes before the current default count as earlier
+defaults. Guessing for other types would hide real differences, as with ``default_factory=Decimal``.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from actorkit.serialization.values import NO_DEFAULT, canonical, factories_of, v
 __all__ = ["earlier_defaults"]
 
 _GUESSES_MAX: Final = 32
-"""Each guess costs one digest."""
+"""The maximum number of guesses for one value. Each guess costs one digest."""
 
 
 def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
-    """Yields guesses at the defaults that the records in ``value`` once had, in the form that ``canonical`` takes."""
+    """Yield guesses at the defaults that the records in ``value`` once had, as ``defaults`` for ``canonical``."""
     uses = _uses_of_factories(value)
     # The last choice changes fastest. Factories with many values, such as ``datetime.now``, rarely matter.
     choices = sorted(((ids, _guesses(factory(), values)) for factory, ids, values in uses), key=lambda c: -len(c[1]))
@@ -34,7 +35,7 @@ def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
 
 
 def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], list[Any]]]:
-    """Each factory, with the ids of the callables that equal it and the values of the fields that have it."""
+    """List each default factory in ``value``, with the ids of the callables that equal it and its fields' values."""
     uses: list[tuple[Callable[[], Any], set[int], list[Any]]] = []
     left = [value]
     while left:
@@ -50,7 +51,7 @@ def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], li
 
 
 def _guesses(present: Any, values: list[Any]) -> list[Any]:
-    """The present default, and then the earlier ones that would give another digest, the most recent first."""
+    """Return a factory's current default, then the possible earlier ones that give another digest, newest first."""
     guesses = [canonical(present)]
     if values_in(present) is not None:
         return guesses

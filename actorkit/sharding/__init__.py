@@ -1,5 +1,27 @@
 """Sharding: which node owns an entity, and how a call reaches it.
 
-Start reading at `region`, which connects shard ownership (`placement`, `leases`, `handoff`), routing (`routing`,
-`router`, `incoming`) and the active entities (`entities`).
+Start reading at ``region``, which connects the other modules. ``leases`` explains why two owners cannot both write.
+
+Ownership:
+
+- ``shard``: the state of one shard on this node.
+- ``placement``: computes which node should own each shard.
+- ``leases``: acquires and gives up shards in the store.
+- ``handoff``: decides when a shard that belongs on another node is drained and given up.
+
+Calls:
+
+- ``routing``: decides where each call goes, and keeps calls in order while shards move.
+- ``router``: carries out those decisions, and handles the replies.
+- ``incoming``: runs the calls that other nodes send to this node.
+- ``messages``: the messages between regions.
+
+Entities:
+
+- ``entities``: activates and passivates the entities of this node.
+- ``activation_queue``: orders activations when more are requested than can run at once.
+- ``following`` and ``subscribers``: the reader's side and the owner's side of ``ActorSystem.events``.
+- ``event_envelope``: the items that it yields.
+
+``settings`` has ``ShardingSettings``.
 """

@@ -1,15 +1,14 @@
-"""Activation queue: which entities come into memory next, when more are asked for than can be recovered at once.
+"""Decides which entity is activated next, when more activations are requested than can run at once.
 
-After a crash the next owner of a shard has nothing of it in memory, and everybody asks at once. In one line a fresh
-call would wait behind 50,000 recoveries; and once the deadlines of those at its head pass, what is recovered is of no
-use to anybody any more. So the shards alternate, however many wait in each. Of one shard the entities that were asked
-for first and last come alternately: a fresh call waits for two rounds of the shards at most, as long as no fresher ones
-come, and nobody is overtaken for ever. (Maurer, "Fail at scale", 2015, has the newest alone go first.) Those in the
-middle that will not be served in the time that they have left, at the best rate of late, are told so at once.
+After a crash, the new owner of a shard has none of its entities in memory, and all callers retry at once. In a single
+FIFO queue, a new call would wait behind 50,000 recoveries, and the calls at the head would time out just before their
+entities were ready. So the shards take turns, whatever their backlog. Within a shard, the newest and the oldest request
+alternate. A new call therefore waits for at most two rounds of the shards, unless newer calls arrive, and no call
+starves. (Maurer, "Fail at scale", 2015, serves only the newest first.)
 
-Calls of one entity stay in their order; entities of which all calls have ended are passed over.
-
-Pure: time comes in, nothing goes out.
+Calls in the middle of a queue are rejected early if they would miss their deadline even at the best recent rate of
+activations. The calls of one entity stay in order, and an entity whose calls have all ended is skipped. This module
+does no I/O.
 """
 
 from __future__ import annotations
@@ -26,130 +25,135 @@ from actorkit.sharding.shard import Shard
 __all__ = ["ActivationQueue"]
 
 _INTERVALS: Final = 30
-"""The number of intervals between ticks that are remembered."""
+"""The number of recent intervals between ticks from which the rate of activations is estimated."""
 _HORIZON: Final = 2
-"""The time ahead for which they say something, in multiples of the time that they have lasted."""
+"""How far ahead the estimated rate is trusted, as a multiple of the time over which it was measured."""
 
 
-class _Line:
-    """The entities of one shard, in the order in which they were asked for."""
+class _ShardQueue:
+    """The entities of one shard that wait for activation, in the order of their first calls."""
 
     def __init__(self) -> None:
         self.order: deque[PersistenceId] = deque()
         self.calls: dict[PersistenceId, list[Call[Any]]] = {}
         self.count = 0
-        """The number of calls."""
+        """The total number of calls that wait for these entities."""
         self.newest_next = True
 
     @property
     def middle(self) -> int:
-        """The place of the entity that would have to wait longest."""
+        """The index of the entity that would wait longest, since the queue is served from both ends."""
         return (len(self.order) - 1) // 2
 
 
 class ActivationQueue:
-    """Entities that are not in memory yet, by shard, with the calls that wait for them."""
+    """The entities that wait for activation, by shard, with the calls that wait for them."""
 
     def __init__(self, *, calls_max: int, entity_calls_max: int) -> None:
-        """``calls_max``: calls of one shard that wait; ``entity_calls_max``: calls of one entity."""
+        """Create a queue that holds at most ``calls_max`` calls per shard and ``entity_calls_max`` per entity."""
         self._calls_max = calls_max
         self._entity_calls_max = entity_calls_max
-        self._lines: OrderedDict[Shard, _Line] = OrderedDict()
-        """The line of each shard; the one that is next stands first."""
+        self._queues: OrderedDict[Shard, _ShardQueue] = OrderedDict()
+        """The queue of each shard, in the order in which the shards take their turns."""
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
-        """Between one tick and the next, while some had to wait: how long it lasted, and how many came into memory."""
+        """For each recent interval between ticks with a backlog, its duration and the number of activations in it."""
 
     def __bool__(self) -> bool:
-        return bool(self._lines)
+        return bool(self._queues)
 
     def add(self, shard: Shard, call: Call[Any]) -> list[Call[Any]]:
-        """Queues a call for an entity that is not in memory. Returns the calls that are shed for lack of room.
+        """Queue a call for an inactive entity, and return the calls that must be rejected for lack of room.
 
-        Where too many wait for the shard, that is the entity in the middle, which would have to wait longest.
+        If the shard's queue is full, those are the calls of the entity in the middle, which would wait longest.
         """
-        line = self._lines.get(shard)
-        if line is None:
-            line = self._lines[shard] = _Line()
-        calls = line.calls.get(call.pid)
+        queue = self._queues.get(shard)
+        if queue is None:
+            queue = self._queues[shard] = _ShardQueue()
+        calls = queue.calls.get(call.pid)
         if calls is None:
-            calls = line.calls[call.pid] = []
-            line.order.append(call.pid)
+            calls = queue.calls[call.pid] = []
+            queue.order.append(call.pid)
         elif len(calls) >= self._entity_calls_max:
             return [call]
         calls.append(call)
-        line.count += 1
-        if line.count <= self._calls_max:
+        queue.count += 1
+        if queue.count <= self._calls_max:
             return []
-        if len(line.calls) == 1:
-            # Nobody else could make way for it.
+        if len(queue.calls) == 1:
+            # There is no other entity whose calls could be rejected instead.
             calls.pop()
-            line.count -= 1
+            queue.count -= 1
             return [call]
-        return self._take_out(shard, line, line.middle)
+        return self._remove(shard, queue, queue.middle)
 
     def next(self) -> tuple[Shard, list[Call[Any]]] | None:
-        """Takes out the calls of the entity that comes into memory next, from a shard whose entities take calls."""
-        while (shard := next((each for each in self._lines if each.direct), None)) is not None:
-            line = self._lines[shard]
-            if calls := self._take_out(shard, line, -1 if line.newest_next else 0):
-                if line.order:
-                    self._lines.move_to_end(shard)
-                line.newest_next = not line.newest_next
+        """Remove the next entity to activate, and return its shard and calls. Skips shards that accept no calls."""
+        while (shard := next((each for each in self._queues if each.direct), None)) is not None:
+            queue = self._queues[shard]
+            if calls := self._remove(shard, queue, -1 if queue.newest_next else 0):
+                if queue.order:
+                    self._queues.move_to_end(shard)
+                queue.newest_next = not queue.newest_next
                 self._done += 1
                 return shard, calls
         return None
 
     def take(self, shard: Shard) -> list[Call[Any]]:
-        """Takes out all calls of a shard."""
-        line = self._lines.pop(shard, None)
-        return [] if line is None else [call for calls in line.calls.values() for call in _living(calls)]
+        """Remove and return all calls that wait for the entities of a shard."""
+        queue = self._queues.pop(shard, None)
+        return [] if queue is None else [call for calls in queue.calls.values() for call in _still_queued(calls)]
 
     def clear(self) -> None:
-        self._lines.clear()
+        self._queues.clear()
 
     def tick(self, now: float) -> list[Call[Any]]:
-        """Called now and then while some wait: measures the rate, and gives calls that will not be served in time."""
+        """Measure the rate of activations, and remove and return the calls that would miss their deadlines.
+
+        Call it periodically while the queue is not empty.
+        """
         if self._tick_at_s is not None and now > self._tick_at_s:
             self._intervals.append((now - self._tick_at_s, self._done))
         self._tick_at_s, self._done = now, 0
-        if not self._lines:
-            # An interval in which nobody waits says nothing of how many could have come.
+        if not self._queues:
+            # An interval without a backlog does not show how many activations were possible.
             self._tick_at_s = None
             self._intervals.clear()
             return []
         rate = max((done / lasted_s for lasted_s, done in self._intervals), default=0.0)
         horizon_s = now + _HORIZON * sum(lasted_s for lasted_s, _ in self._intervals)
-        # Where nothing has come at all, something else is the matter: that is no overload.
-        return self._hopeless(now, rate, horizon_s) if rate else []
+        # No activations at all point to an outage and not to overload, so reject nothing.
+        return self._shed_late_calls(now, rate, horizon_s) if rate else []
 
-    def _hopeless(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
-        """Drops the calls that wait in vain. An entity comes after all older or all newer ones, and as many of the
-        others."""
-        sizes = sorted(len(line.calls) for line in self._lines.values())
+    def _shed_late_calls(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
+        """Remove and return the calls whose deadlines will pass before their entities' turns, at this ``rate``.
+
+        An entity's turn comes after all older or all newer entities of its shard, and as many from the other end.
+        """
+        sizes = sorted(len(queue.calls) for queue in self._queues.values())
         sums = [0, *accumulate(sizes)]
-        hopeless: list[Call[Any]] = []
-        for shard, line in list(self._lines.items()):
-            while line.order:
-                pid, rounds = line.order[line.middle], 2 * line.middle
+        late: list[Call[Any]] = []
+        for shard, queue in list(self._queues.items()):
+            while queue.order:
+                pid, rounds = queue.order[queue.middle], 2 * queue.middle
                 smaller = bisect_right(sizes, rounds)
                 before = sums[smaller] + rounds * (len(sizes) - smaller)
-                until_s = max((call.deadline for call in _living(line.calls[pid])), default=now)
+                until_s = max((call.deadline for call in _still_queued(queue.calls[pid])), default=now)
                 if until_s > horizon_s or (until_s > now and before <= rate * (until_s - now)):
                     break
-                hopeless += self._take_out(shard, line, line.middle)
-        return hopeless
+                late += self._remove(shard, queue, queue.middle)
+        return late
 
-    def _take_out(self, shard: Shard, line: _Line, place: int) -> list[Call[Any]]:
-        """Takes out the entity at that place, and returns those of its calls that have not ended."""
-        calls = line.calls.pop(line.order[place])
-        del line.order[place]
-        line.count -= len(calls)
-        if not line.order:
-            del self._lines[shard]
-        return _living(calls)
+    def _remove(self, shard: Shard, queue: _ShardQueue, place: int) -> list[Call[Any]]:
+        """Remove the entity at index ``place`` of a shard's queue, and return its calls that have not ended."""
+        calls = queue.calls.pop(queue.order[place])
+        del queue.order[place]
+        queue.count -= len(calls)
+        if not queue.order:
+            del self._queues[shard]
+        return _still_queued(calls)
 
 
-def _living(calls: list[Call[Any]]) -> list[Call[Any]]:
+def _still_queued(calls: list[Call[Any]]) -> list[Call[Any]]:
     return [call for call in calls if call.progress == "queued"]

@@ -1,8 +1,8 @@
-"""Follows the events of single entities, on any node.
+"""The reader's side of ``ActorSystem.events``: follows the events of single entities, from any node.
 
-Events always come from the journal, and the reader's version is the cursor. An entity's owner only says when to read.
-So a lost notification delays events, and never loses or repeats one. A node subscribes once per entity. It polls until
-the owner has confirmed the subscription, and rarely after that.
+Events always come from the journal, and the reader's version is the cursor. An entity's owner only notifies the reader
+that there is something to read. So a lost notification delays events, and never loses or repeats one. A node subscribes
+once per entity. It polls until the owner has confirmed the subscription, and rarely after that.
 """
 
 from __future__ import annotations
@@ -10,52 +10,33 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from actorkit import call_context
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
 from actorkit.journal.protocols import Append, Journal, Recorded
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
-from actorkit.persistence.stream_starts import Deleted
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
+from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from actorkit.sharding.subscribers import EntitiesChanged, EntitiesFollowed, Subscribers
 
-__all__ = ["EventEnvelope", "Following"]
+__all__ = ["Following"]
 
-E_co = TypeVar("E_co", covariant=True)
 
 _PAGE_EVENTS: Final = 100
 _READS_MAX: Final = 2
-"""Reads at a time, so that followers leave connections to commands."""
+"""The maximum number of concurrent journal reads, so that followers leave connections free for commands."""
 _TICK_S: Final = 0.5
 _POLLS_PER_TICK_MAX: Final = 500
 _STREAMS_PER_MESSAGE_MAX: Final = 500
 _HERE: Final = ""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-@dataclass(frozen=True)
-class EventEnvelope(Generic[E_co]):
-    """One stored event of an entity, as `ActorSystem.events` yields it.
-
-    Attributes:
-        version: The entity's version after this event. Pass it as `after` to resume. Versions can have gaps.
-        event: The event, upcast to its current class, or `Deleted`.
-        time: When the command ran, in UTC.
-        context: What the caller attached with `actorkit.context`.
-    """
-
-    version: int
-    event: E_co | Deleted
-    time: datetime
-    context: dict[str, str]
 
 
 @dataclass(eq=False, slots=True)
@@ -66,7 +47,7 @@ class _Feed:
     shard: Shard
     readers: int = 0
     changes: int = 0
-    """Counts the reasons to read again."""
+    """The number of notifications and polls so far. A reader reads again if it has grown during a read."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     reads: dict[tuple[int, int], asyncio.Task[list[Recorded]]] = field(default_factory=dict[Any, Any])
     """The reads in progress, by version and ``changes``. Readers that have caught up share one."""
@@ -82,7 +63,7 @@ class _ShardFeeds:
     """The followed entities of one shard."""
 
     owner: tuple[str, int] | None
-    """The address and tenure of the owner that they subscribe to; ``None``: no owner can notify this node."""
+    """The address and tenure of the shard's owner, which has the subscriptions; ``None`` if no owner can notify."""
     feeds: dict[str, _Feed]
 
 
@@ -97,7 +78,7 @@ class Following:
         self._loop = asyncio.get_running_loop()
         self._subscribers = Subscribers(remoting, limit=settings.followed_max_entities)
         self._feeds: dict[str, _Feed] = {}
-        """In the order in which their routine polls are due."""
+        """The followed entities by stream, in the order in which their routine polls are due."""
         self._unconfirmed: dict[str, _Feed] = {}
         self._shards: dict[int, _ShardFeeds] = {}
         self._polls_due = 0.0
@@ -108,7 +89,7 @@ class Following:
         remoting.subscribe(self._peer_changed)
 
     async def close(self) -> None:
-        """Ends every reader's iteration."""
+        """End every reader's iteration."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -121,7 +102,7 @@ class Following:
     async def events(
         self, entity_type: EntityType, stream: str, after: int
     ) -> AsyncGenerator[EventEnvelope[Any], None]:
-        """Yields the entity's events after that version, until the node stops."""
+        """Yield the entity's events with versions above ``after``, and wait for new ones until the node stops."""
         if self._is_closed:
             return
         feed = self._join(stream)
@@ -143,7 +124,7 @@ class Following:
             self._leave(feed)
 
     def stored(self, appends: Sequence[Append]) -> None:
-        """Wakes the readers, here and elsewhere, of the entities in a batch that may have been committed."""
+        """Wake the local and remote readers of the entities in a batch of appends that may have been committed."""
         if self._feeds or self._subscribers.by_address:
             streams = {append.stream for append in appends if append.events}
             self._subscribers.changed(streams)
@@ -167,7 +148,7 @@ class Following:
         return await asyncio.shield(feed.reads[key])
 
     async def _read(self, feed: _Feed, after: int) -> list[Recorded]:
-        """Waits out an outage of the journal, for as long as the entity has readers."""
+        """Read a page of the entity's events. Retry during a journal outage, for as long as the entity has readers."""
         while True:
             async with self._reading:
                 if self._is_closed or not feed.readers:
@@ -178,7 +159,7 @@ class Following:
                     await asyncio.sleep(_TICK_S)
 
     async def _last_version(self, stream: str, missing: int) -> int:
-        """Bisects for the entity's version, which is below ``missing``."""
+        """Find the entity's current version by binary search. It is known to be below ``missing``."""
         reached = 0
         while missing - reached > 1:
             middle = (reached + missing) // 2
@@ -275,7 +256,7 @@ class Following:
 
 
 def _rotate(feeds: dict[str, _Feed], count: int) -> Iterable[_Feed]:
-    """Moves the first feeds to the end, and returns them."""
+    """Move the first ``count`` feeds to the end of the dict, and return them."""
     first = list(islice(feeds.values(), count))
     for feed in first:
         feeds[feed.stream] = feeds.pop(feed.stream)
@@ -286,5 +267,5 @@ def _envelope(entity_type: EntityType, record: Recorded) -> EventEnvelope[Any]:
     event = entity_type.codec.decode(
         record.type, record.version, record.payload, stream=record.stream, sequence=record.sequence
     )
-    time = _EPOCH + timedelta(microseconds=record.time_us)
+    time = from_unix_us(record.time_us)
     return EventEnvelope(record.sequence, event, time, decode_metadata(record.metadata).context)

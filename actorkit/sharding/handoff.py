@@ -1,11 +1,12 @@
-"""Hand-off: which of the shards that are owned here, and belong elsewhere, go now.
+"""Decides when this node gives up the shards that the placement assigns to other nodes.
 
-Such a shard is *drained*: its entities get no more calls, and what they have decided is stored and answered, which
-takes one commit, and is waited for until ``handoff_drain_s``. Then its lease is *released*, and the next owner is told,
-who acquires it at once. Only so many shards move at a time, so that a node that joins or leaves stops nobody's work.
+Such a shard is first *drained*: its entities get no more calls, and the calls that they have accepted are committed and
+answered. That takes one commit, and is awaited for at most ``handoff_drain_s``. Then the node gives the shard up in the
+store and notifies the next owner, which acquires it at once. At most ``handoffs_max`` shards move at a time, so that a
+node that joins or leaves does not interrupt the whole cluster.
 
-Each look compares what is owned with where it belongs. So a placement may change, and a lease be lost, at any step.
-Pure: time comes in, the shards to release go out.
+Each ``poll`` compares the current ownership with the current placement. So the placement may change, and a shard may be
+lost, at any step. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ __all__ = ["Handoffs"]
 
 
 class Handoffs:
-    """The hand-offs of one node. ``quiet(shard)`` is true if nothing that its entities have begun is unstored.
+    """The hand-offs in progress on one node.
 
-    ``may_go(shard)`` is asked before a shard is drained, again and again until it is true.
+    ``quiet(shard)`` returns whether the shard's entities have no uncommitted work. ``may_go(shard)`` is polled before a
+    shard is drained, and delays the hand-off until it returns true.
     """
 
     def __init__(
@@ -34,16 +36,17 @@ class Handoffs:
     ) -> None:
         self._may_go = may_go
         self.is_delayed = False
-        """True if the last look has found a shard that may not go yet."""
+        """True if ``may_go`` delayed a hand-off in the last ``poll``."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
         self.moving: dict[Shard, float] = {}
-        """Shards that drain or wait for their next owner, each with the time when that wait ends. While there are
-        any, ``look`` is called again and again; else when the placement has changed."""
+        """The shards that are draining or waiting for their next owner, each with the deadline of that wait. While
+        there are any, ``poll`` must be called repeatedly; otherwise only when the placement changes.
+        """
 
-    def look(self, now: float) -> list[Shard]:
-        """Begins to drain as many shards as there is room for. Returns those that are to be released now."""
+    def poll(self, now: float) -> list[Shard]:
+        """Start draining shards, up to ``handoffs_max``, and return the shards that are ready to be given up."""
         moving = self.moving
         for shard, until_s in list(moving.items()):
             if not shard.draining and (shard.owner is not None or shard.belongs_here or until_s <= now):
@@ -60,6 +63,6 @@ class Handoffs:
                 self.is_delayed = True
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
 
-    def released(self, now: float, shards: Iterable[Shard]) -> None:
-        """Notes that these leases are given up, whether or not the store has answered."""
+    def given_up(self, now: float, shards: Iterable[Shard]) -> None:
+        """Record that these shards were given up, even if the store did not answer, and await their next owners."""
         self.moving.update(dict.fromkeys(shards, now + self._settings.handoff_confirm_s))

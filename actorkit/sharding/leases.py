@@ -1,11 +1,20 @@
-"""Leases (a shell): acquires the shards that belong here, hands off those that belong elsewhere, and tells the others.
+"""Acquires the shards that the placement assigns to this node, hands off the others, and tells the other nodes.
 
-The placement says where each shard belongs, and follows the members that are up. A shard that was acquired is this
-node's for as long as it is a member, which ``Cluster`` finds out once a second for all of them together.
+**Leases.** The store records one owner for each shard, and grants a shard only if it is free. A shard becomes free when
+its owner gives it up or stops being a member. So an acquired shard needs no renewal of its own: the node's heartbeat
+(see ``actorkit.cluster.cluster``) renews one lease for all of its shards. The lease protects reads. A node answers from
+memory only while its lease is valid, and the lease expires before another node can take the shard.
 
-Each request to the store has a time limit; a request that is not answered in time is given up and sent again. The store
-may carry it out all the same, later. So after any failure it is looked for some time whether this node has shards by
-the store's account of which it does not know; it gives them up.
+**Fencing.** Writes do not rely on the lease or on any clock, because a process can pause between checking its lease and
+writing. Every acquisition raises the shard's epoch, every append carries the epoch under which it was decided, and the
+store rejects an append with an old epoch. So once a new owner has acquired a shard, nothing that the former owner still
+has in flight can commit, and the new owner recovers the final state. A node also acquires its own shard again to fence
+an append whose outcome it does not know. If the epoch then rises by exactly one, no other node owned the shard in
+between, and the entities in memory remain valid.
+
+**Requests in doubt.** A request to the store that times out is abandoned and sent again, but the store may still carry
+it out later. The node could then own a shard without knowing it, and no other node could acquire that shard. So for
+some time after any failure, the node compares the store's owners with its own state, and gives up such shards.
 """
 
 from __future__ import annotations
@@ -38,18 +47,18 @@ T = TypeVar("T")
 _log = structlog.get_logger("actorkit.sharding")
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
-_AT_ONCE: Final = 16
-"""The number of acquired shards whose waiting calls are delivered before other work runs."""
-_LOOK_S: Final = 0.005
-"""The interval at which moving shards are looked at: rare waits for many things, not worth a signal from each."""
+_SHARDS_PER_TURN: Final = 16
+"""The number of newly acquired shards whose waiting calls are delivered before other tasks get to run."""
+_POLL_S: Final = 0.005
+"""The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DOUBTFUL_S: Final = 30.0
-"""The time after a failure during which the request may still be carried out."""
-_SAY_AGAIN_S: Final = 60.0
-"""The interval at which it is said again that shards are waited for, while they are the same owners'."""
+"""How long after a timeout or failure the store is assumed to be able to still carry out the request."""
+_LOG_INTERVAL_S: Final = 60.0
+"""The interval at which the log repeats that this node is waiting for shards of the same owners."""
 
 
 class Leases:
-    """All shards, as one process has them. Implements ``ShardOwner``."""
+    """Acquires and gives up shards for this node, and holds the ``Shard`` objects. Implements ``ShardOwner``."""
 
     def __init__(
         self,
@@ -65,8 +74,12 @@ class Leases:
         stamps: Stamps,
         may_go: Callable[[Shard], bool] = lambda _: True,
     ) -> None:
-        """Calls ``acquired(shard, unbroken, head)``, and ``lost(shard)`` for one that is lost or handed off. Nothing
-        happens unless ``keep_acquiring`` and ``keep_handing_off`` run."""
+        """Create the shards. Nothing is acquired until the tasks ``keep_acquiring`` and ``keep_handing_off`` run.
+
+        ``acquired(shard, unbroken, head)`` is called for each acquired shard. ``unbroken`` says that this node owned it
+        just before, and ``head`` is the last position in its log. ``lost(shard)`` is called for each shard that is lost
+        or handed off. ``quiet`` and ``may_go`` are passed to ``Handoffs``.
+        """
         self._store = store
         self._cluster = cluster
         self._remoting = remoting
@@ -79,55 +92,56 @@ class Leases:
         self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
         self._up: dict[str, str] = {}
-        """The addresses of the members that the placement was made for, by name."""
+        """The addresses of the members for which the current placement was computed, by name."""
         self._placed = asyncio.Event()
         self._may_acquire = asyncio.Event()
-        self._is_releasing = False
+        self._is_giving_up = False
         self._doubtful_until_s = float("-inf")
-        """The loop's time until which the store may still carry out a request that it has not answered."""
-        self._said_owners: set[str] = set()
-        self._say_again_s = 0.0
+        """The event loop time until which the store may still carry out a request that failed or timed out."""
+        self._logged_owners: set[str] = set()
+        self._log_again_s = 0.0
         self.tenures: dict[int, int] = {}
-        """Shards whose calls are taken here, each with its tenure, as the others were told."""
+        """The shards that this node serves, each with its tenure, as last sent to the other nodes."""
         self.handed_off = 0
-        """Count of shards that were handed to others."""
+        """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
-        """Count of shards that were acquired: handed over, or taken over from an owner that was lost."""
+        """The number of shards that this node has acquired, not counting the shards that it already owned."""
         remoting.register(ShardGivenUp, lambda peer, message: self._may_acquire.set())
         cluster.subscribe(self._place)
 
     @property
     def waits_for_shards(self) -> bool:
-        """True if some shard should be owned here, and is not yet."""
+        """Whether the placement assigns a shard to this node that it does not own yet."""
         return any(shard.belongs_here and not shard.epoch for shard in self.shards)
 
     async def served(self) -> None:
-        """Returns when every shard that should be owned here is."""
+        """Wait until this node owns every shard that the placement assigns to it."""
         while self.waits_for_shards:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def wait_until_handed_off(self) -> None:
-        """Returns when no shard is owned here any more, or nobody is there to take any; at the latest after
-        ``ShardingSettings.drain_timeout_s``, counted from the end of the steps' grace period. The node is leaving, so
-        the placement gives it nothing."""
+        """Wait until this leaving node has handed off all of its shards, or no other node is up to take them.
+
+        The wait ends at the latest ``ShardingSettings.drain_timeout_s`` after the grace period of running steps.
+        """
         until_s = self._loop.time() + self._settings.drain_timeout_s
-        while self._is_releasing or any(shard.epoch for shard in self.shards):
+        while self._is_giving_up or any(shard.epoch for shard in self.shards):
             if self._handoffs.is_delayed:
                 until_s = self._loop.time() + self._settings.drain_timeout_s
             if self._loop.time() >= until_s or not self._cluster.up:
                 break
-            await asyncio.sleep(_LOOK_S)
-        # What others have sent to the shards that they took for ours is on its way back to them.
-        await asyncio.sleep(2 * _LOOK_S)
+            await asyncio.sleep(_POLL_S)
+        # Leave time to return the calls that other nodes sent here before they learned of the hand-off.
+        await asyncio.sleep(2 * _POLL_S)
 
     async def stop(self) -> None:
-        """Gives all shards up, so that others need not wait for their leases to run out."""
-        await self._release(self._lose([shard for shard in self.shards if shard.epoch]))
+        """Give up all shards, so that other nodes need not wait for this node's lease to expire."""
+        await self._give_up(self._lose([shard for shard in self.shards if shard.epoch]))
 
     # --------------------------------------------------------------------------------------------------- the members
 
     def _place(self) -> None:
-        """Says where each shard belongs. While nobody can own any, they stay where they are."""
+        """Recompute the placement if the members that are up have changed. Keep the old one while none is up."""
         up = {member.node.name: member.address for member in self._cluster.up}
         if up and up != self._up:
             self._up = up
@@ -147,12 +161,12 @@ class Leases:
         )
 
     def connected(self, address: str) -> None:
-        """Tells a node that is newly connected which shards are owned here."""
+        """Send the shards that this node serves to the newly connected node at ``address``."""
         if self.tenures:
             self._remoting.send(address, ShardsOwned(self.tenures))
 
-    def _tell(self) -> None:
-        """Tells the others what is served here now; whoever misses it reads it in the store."""
+    def _publish_tenures(self) -> None:
+        """Send the served shards to all peers if they have changed. A peer that misses this reads it in the store."""
         tenures = {shard.number: tenure for shard in self.shards if (tenure := shard.served_tenure) is not None}
         if tenures != self.tenures:
             self.tenures = tenures
@@ -177,7 +191,7 @@ class Leases:
     # ----------------------------------------------------------------------------------------------------- acquiring
 
     async def keep_acquiring(self) -> None:
-        """Asks the store for the wanted shards whenever one may be free, for ever."""
+        """Run forever, and ask the store for the shards that this node wants whenever one of them may be free."""
         failures = 0
         while True:
             wants_any = any(shard.wanted for shard in self.shards)
@@ -187,7 +201,7 @@ class Leases:
             self._may_acquire.clear()
             owner = self._cluster.owner
             if owner and self._loop.time() < self._doubtful_until_s:
-                await self._release_unknown(owner)
+                await self._give_up_unknown(owner)
             numbers = [shard.number for shard in self.shards if shard.wanted]
             if not owner or not numbers:
                 continue
@@ -198,10 +212,10 @@ class Leases:
                 self._may_acquire.set()
             else:
                 failures = 0
-                await self._take(answers, owner)
+                await self._apply_answers(answers, owner)
 
     async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
-        """Acquires shards, and reads the stamps of their last records so that new records get greater ones."""
+        """Acquire shards, and advance the hybrid logical clock past their last records so that stamps keep rising."""
         answers = await self._store.acquire(numbers, owner=owner)
         heads = {each.shard: each.head for each in answers if isinstance(each, Acquired)}
         # A damaged record must not keep the shards from being served.
@@ -210,14 +224,14 @@ class Leases:
                 self._stamps.observe(stamp_of(record.metadata) or record.time_us)
         return answers
 
-    async def _take(self, answers: Sequence[Acquired | Held], owner: str) -> None:
+    async def _apply_answers(self, answers: Sequence[Acquired | Held], owner: str) -> None:
         unwanted: dict[int, int] = {}
         held = [self.shards[answer.shard] for answer in answers if isinstance(answer, Held)]
         if owner == self._cluster.owner and (lost := [shard for shard in held if shard.epoch]):
             _log_lost(self._lose(lost), "another node has acquired them")
         for count, answer in enumerate(answers, 1):
             if owner != self._cluster.owner:
-                # What was given was given to a life of this node that has ended.
+                # The shards were granted to an incarnation of this node that has since been excluded.
                 return
             if isinstance(answer, Held):
                 continue
@@ -226,68 +240,70 @@ class Leases:
                 unbroken = shard.acquired(answer.epoch)
                 self.taken += not unbroken
                 self._acquired(shard, unbroken, answer.head)
-                if count % _AT_ONCE == 0:
+                if count % _SHARDS_PER_TURN == 0:
                     await asyncio.sleep(0)
             else:
                 unwanted[answer.shard] = answer.epoch
-        self._tell()
+        self._publish_tenures()
         self._wake_waiters()
-        self._say_who_is_waited_for([answer.owner for answer in answers if isinstance(answer, Held)])
-        await self._release(unwanted)
+        self._log_awaited_owners([answer.owner for answer in answers if isinstance(answer, Held)])
+        await self._give_up(unwanted)
 
-    def _say_who_is_waited_for(self, of_shards: list[str]) -> None:
-        """Logs the owners that are waited for: when there is a new one, and now and then while the wait lasts."""
+    def _log_awaited_owners(self, of_shards: list[str]) -> None:
+        """Log the owners whose shards this node is waiting for: when a new one appears, and then once a minute."""
         owners, now_s = set(of_shards), self._loop.time()
-        if not owners <= self._said_owners or (owners and now_s >= self._say_again_s):
-            self._say_again_s = now_s + _SAY_AGAIN_S
+        if not owners <= self._logged_owners or (owners and now_s >= self._log_again_s):
+            self._log_again_s = now_s + _LOG_INTERVAL_S
             hint = "These nodes will hand off the shards, or their leases will expire."
             _log.info("leases.waiting", owners=sorted(owners), shards=len(of_shards), hint=hint)
-        self._said_owners = owners
+        self._logged_owners = owners
 
     # ----------------------------------------------------------------------------------------------------- giving up
 
     async def keep_handing_off(self) -> None:
-        """Releases the shards that ``Handoffs`` names, all of one look in one request, for ever."""
+        """Run forever, and give up the shards that ``Handoffs`` has drained, with one store request for each poll."""
         while True:
             self._placed.clear()
-            drained = self._handoffs.look(self._loop.time())
-            self._tell()
+            drained = self._handoffs.poll(self._loop.time())
+            self._publish_tenures()
             if drained:
-                self._is_releasing = True
-                await self._release(self._lose(drained))
-                self._is_releasing = False
+                self._is_giving_up = True
+                await self._give_up(self._lose(drained))
+                self._is_giving_up = False
                 self.handed_off += len(drained)
-                self._handoffs.released(self._loop.time(), drained)
+                self._handoffs.given_up(self._loop.time(), drained)
                 for shard in drained:
                     if shard.belongs_to is not None:
                         self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
             else:
                 is_busy = self._handoffs.moving or self._handoffs.is_delayed
-                await (asyncio.sleep(_LOOK_S) if is_busy else self._placed.wait())
+                await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
 
     def _lose(self, shards: Sequence[Shard]) -> dict[int, int]:
-        """Ends the tenures of these shards, and returns the epochs that they had."""
+        """Mark these shards as not owned and discard their entities. Return their former epochs, by shard number."""
         epochs = {shard.number: shard.epoch for shard in shards}
         for shard in shards:
             shard.lost()
             self._lost(shard)
-        self._tell()
+        self._publish_tenures()
         self._wake_waiters()
         self._may_acquire.set()
         return epochs
 
-    async def _release(self, epochs: dict[int, int]) -> None:
+    async def _give_up(self, epochs: dict[int, int]) -> None:
         if epochs and (owner := self._cluster.owner):
             await self._request(self._store.release(epochs, owner=owner), "leases.not_released")
 
-    async def _release_unknown(self, owner: str) -> None:
-        """Gives up what this node has only by the store's account."""
+    async def _give_up_unknown(self, owner: str) -> None:
+        """Give up the shards that the store lists under ``owner``, but that this node neither holds nor wants."""
         statuses = await self._request(self._store.status(), "leases.not_compared") or ()
         others = {shard.number for shard in self.shards if not shard.epoch and not shard.wanted}
-        await self._release({its.shard: its.epoch for its in statuses if its.owner == owner and its.shard in others})
+        await self._give_up(
+            {status.shard: status.epoch for status in statuses if status.owner == owner and status.shard in others}
+        )
 
     async def _request(self, request: Awaitable[T], failed: str) -> T | None:
-        """Awaits a request to the store, for a limited time. Logs a failure under that name, and returns ``None``."""
+        """Await a store request with a timeout. If it fails, log the event named ``failed`` and return ``None``."""
         within_s = self._settings.acquire_timeout_s
         try:
             async with asyncio.timeout(within_s):
@@ -301,7 +317,7 @@ class Leases:
 
 
 def _log_lost(epochs: dict[int, int], why: str) -> None:
-    """Logs one line for shards that were lost together."""
+    """Log one line for shards that were lost together."""
     if epochs:
         first = min(epochs)
         _log.warning("leases.lost", shards=len(epochs), shard=first, epoch=epochs[first], why=why)

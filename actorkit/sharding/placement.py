@@ -1,13 +1,12 @@
-"""Placement: which node should own which shard, the same on every node that sees the same members.
+"""Computes which node should own each shard. All nodes that see the same members get the same result.
 
-Every member stands at many points of a ring (virtual nodes), every shard at one; a shard goes to the first member that
-follows its point and still has room. Room is a little more than the member's fair share, so that no node is given much
-more than another, and when a node comes or goes, little else moves (consistent hashing: Karger et al., 1997; with
-bounded loads: Mirrokni, Thorup and Zadimoghaddam, 2018).
+This is consistent hashing (Karger et al., 1997) with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2018). Each
+member has many points on a ring, and each shard has one. A shard goes to the first member after its point that still
+has capacity. A member's capacity is slightly above its fair share, so the load is even, and few other shards move when
+a node joins or leaves.
 
-Points depend on names alone: a node that is started again under its name gets its shards back.
-
-A placement is only a wish: the lease in the store says who owns a shard, so that nodes with different views do no harm.
+Points depend only on names, so a node that restarts under the same name gets its shards back. A placement is only a
+goal. The store decides who owns a shard, so nodes that briefly disagree about the members do no harm.
 """
 
 from __future__ import annotations
@@ -21,27 +20,28 @@ from hashlib import blake2b
 __all__ = ["LOAD_SLACK", "place"]
 
 LOAD_SLACK = 0.1
-"""ε of the paper: how much more than its fair share a member may be given. Less: evener load, and more shards move
-when a node comes or goes."""
+"""The fraction by which a member may exceed its fair share of shards (ε in the paper). With a smaller value the load is
+more even, and more shards move when a node joins or leaves.
+"""
 
 _DIGEST_BYTES = 64
 _POINT_BYTES = 6
-"""48 bits: among a million points two are hardly ever the same, and where they are, the name decides."""
+"""The size of a point on the ring. With 48 bits collisions are very rare, and the member's name breaks the tie."""
 _POINTS_OF_A_DIGEST = _DIGEST_BYTES // _POINT_BYTES
 _DIGESTS = 3
-"""30 points for each member: shares before bounding are within about a fifth of fair."""
+"""The digests per member. They give 30 points, which keeps unbounded shares within about a fifth of the fair one."""
 _MEMBERS_CACHED = 4_096
 
 
 def place(shards: int, members: Iterable[str]) -> list[str]:
-    """The owner of each shard. Members are names, at least one: their order does not matter, and each counts once.
+    """Return the name of the member that should own each shard, indexed by shard number.
 
-    256 shards on 1,000 members take some 15 ms (60 ms the first time, when their points are not known yet),
-    on ten members 0.2 ms.
+    ``members`` must have at least one name. Order and duplicates do not matter. Placing 256 shards takes about 0.2 ms
+    for ten members and 15 ms for 1,000 (60 ms the first time, before their points are cached).
     """
     names = sorted(set(members))
     left = [math.ceil(round((1 + LOAD_SLACK) * shards / len(names), 6))] * len(names)
-    # A point and the number of its member in one integer: sorting and searching these is fastest.
+    # Pack each point and its member's index into one integer, which is the fastest to sort and search.
     bits = len(names).bit_length()
     ring = sorted([point << bits | number for number, name in enumerate(names) for point in _points(name)])
     mask, size = (1 << bits) - 1, len(ring)
@@ -57,7 +57,7 @@ def place(shards: int, members: Iterable[str]) -> list[str]:
 
 @lru_cache(maxsize=_MEMBERS_CACHED)
 def _points(name: str) -> tuple[int, ...]:
-    """Returns the points of a member on the ring."""
+    """Return the points of a member on the ring."""
     points: list[int] = []
     for number in range(_DIGESTS):
         digest = blake2b(f"{number}/{name}".encode(), digest_size=_DIGEST_BYTES, person=b"member").digest()

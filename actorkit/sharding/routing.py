@@ -1,23 +1,26 @@
-"""Routing: how calls find the owner of their shard, in order, wherever it moves.
+"""Decides where each call goes, and keeps the calls of a shard in order while the shard moves between nodes.
 
-Each owner says to everybody, and in the store, which shards it has under which tenure (see ``messages``). Calls go out
-stamped with that tenure; an owner that has another one by then returns them. They wait while nobody owns their shard,
-its owner cannot be reached, or it is owned here and its entities take no calls.
+Each owner publishes its shards and their tenures, to all peers and in the store (see ``messages``). A call is sent with
+the tenure that the sender knows, and an owner with a different tenure returns it. A call waits here while its shard has
+no owner, the owner is unreachable, or the shard is owned here but accepts no calls. A call is *in flight* from when it
+is sent to another node until it is answered or returned.
 
-**Order.** The calls of one shard go on in the order of their ``order`` numbers. While some are out at one owner, later
-ones follow at once to the same owner under the same tenure; otherwise, and as soon as one has come back, they wait
-until every one that is out has been answered, has come back, has ended, or its connection is lost. So whatever an owner
-runs, it runs in order, and it needs no memory of its callers. The wait is short, since a tenure ends only when all of
-its calls are answered or returned, or its node is no member any more; where a link falls silent just then, it lasts
-until remoting gives that up. A shard that has come here is closed meanwhile to the calls of other nodes, too.
+**Order.** The calls of one shard are dispatched in the order of their ``order`` numbers. While some are in flight,
+later calls follow at once only if they go to the same owner under the same tenure, and none has been returned.
+Otherwise they wait until every call in flight has been answered, returned or ended, or has lost its connection. So an
+owner runs calls in order without keeping any state about its callers. The wait is short, because a tenure ends only
+when all of its calls are answered or returned, or when its node stops being a member. If a connection goes silent just
+then, the wait lasts until remoting closes it. A shard that has moved to this node accepts no calls from other nodes
+during that wait either.
 
-**Once.** A call whose connection was lost may have been run, and so may one that came back marked so: it goes out again
-as a further attempt, which makes the owner look it up by its command id. (Queries go out again as they are.) Each
-sending has a number of its own: an answer to an earlier sending is not taken for one to the present one, because what
-that one did may not count any more, and the present one may yet be run.
+**At most once.** A call may already have run if its connection was lost, or if it was returned with the mark ``acted``.
+It is sent again as a further attempt, which makes the owner deduplicate it by its command id. (Queries are simply sent
+again.) Each transmission has its own number, and only an answer with the current number ends the call: the effects of
+an earlier transmission may have been discarded, and the current one may still run.
 
-Nodes are remoting addresses. Remoting keeps messages between two nodes in order, and says that a connection is lost
-before anything of a later one arrives. Pure: after every input, the shell carries out what ``poll`` gives, in order.
+Nodes are identified by their remoting addresses. Remoting keeps the messages between two nodes in order, and reports a
+lost connection before it delivers anything from a later one. This module does no I/O. After every input, ``Router``
+carries out the effects that ``poll`` returns, in order.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ from actorkit.sharding.shard import Shard
 __all__ = ["TICK_S", "Dispatch", "Routing", "Shed"]
 
 TICK_S: Final = 0.25
-"""The interval at which ``tick`` is called while calls wait."""
+"""The interval at which ``Routing.tick`` must be called while calls are waiting."""
 _NUMBER_BYTES: Final = 6
 _NO_OWNERS: Final = (
     "no node of the cluster owns shards: the nodes are down, or none was started on this journal. Clients and other "
@@ -48,7 +51,7 @@ _by_order = attrgetter("order")
 
 
 class Dispatch(msgspec.Struct, frozen=True):
-    """Send the call to that node, under that tenure and number; without a node, deliver it to its entity here."""
+    """An instruction to send a call to ``node``, or to deliver it to the local entity if ``node`` is ``None``."""
 
     call: Call[Any]
     shard: Shard
@@ -58,52 +61,52 @@ class Dispatch(msgspec.Struct, frozen=True):
 
 
 class Shed(msgspec.Struct, frozen=True):
-    """End the call: it was not sent. (After an earlier attempt its outcome is unknown all the same.)"""
+    """An instruction to fail a call instead of sending it. If it was sent before, its outcome is still unknown."""
 
     call: Call[Any]
     error: CallError
 
 
 def _may_follow(shard: Shard, node: str | None) -> bool:
-    """True if a call to ``node`` cannot overtake the shard's calls that are out."""
+    """Return whether a call can be dispatched to ``node`` without overtaking the shard's calls in flight."""
     return not shard.out or shard.out_to == (node, shard.owner_tenure)
 
 
 class Routing:
-    """The calls of one region that are not with their entities."""
+    """The calls from this node that wait for their shard's owner or are in flight to another node."""
 
     def __init__(self, shards: Sequence[Shard], *, settings: ShardingSettings, randomness: Randomness) -> None:
         self._shards = shards
         self._settings = settings
         self._connected: set[str] = set()
         self._has_owners = True
-        self._out: defaultdict[str, dict[int, Dispatch]] = defaultdict(dict)
-        """The calls that are out, by node and number, in the order of sending."""
-        # A node that was started again must not take answers to its predecessor for its own.
+        self._in_flight: defaultdict[str, dict[int, Dispatch]] = defaultdict(dict)
+        """The calls in flight, by node and transmission number, in the order of sending."""
+        # Start at a random number, so that a restarted node does not accept replies meant for its last incarnation.
         self._number = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
         self.effects: list[Dispatch | Shed] = []
-        """The calls to send, deliver or fail next. ``poll`` takes them out."""
+        """The calls to send, deliver or fail next. ``poll`` returns and clears the list."""
         self.waiting = 0
-        """The number of calls that wait."""
+        """The number of calls that wait for the owners of their shards."""
         self.out = 0
-        """The number of calls that are out. With those that wait, at most ``calls_max``."""
+        """The number of calls in flight to other nodes. Together with ``waiting``, it is at most ``calls_max``."""
 
     def owner(self, shard: Shard) -> str | None:
-        """The other node to which calls of the shard can go now, if any."""
+        """Return the address of the other node that owns the shard, if calls can be sent to it now."""
         return shard.owner if not shard.epoch and shard.owner in self._connected and not shard.refuses else None
 
     def poll(self) -> list[Dispatch | Shed]:
-        """Returns what is to be done now, in this order."""
+        """Return and clear the pending effects. The caller must carry them out in order."""
         effects, self.effects = self.effects, []
         return effects
 
     # --------------------------------------------------------------------------------------------------------- calls
 
     def submit(self, shard: Shard, call: Call[Any]) -> None:
-        """Routes a call to its entity, which is in that shard."""
+        """Route a new call to an entity of ``shard``: dispatch it, make it wait, or reject it as ``Overloaded``."""
         settings = self._settings
         if shard.waiting and shard.waiting[0].has_ended:
-            # Those whose deadline has passed only take up room, and the oldest pass first.
+            # Drop the calls that have timed out, which only take up room. The oldest usually times out first.
             self._wait(shard, self.take_waiting(shard))
         if shard.direct and not shard.out:
             self.effects.append(Dispatch(call, shard))
@@ -126,13 +129,13 @@ class Routing:
         self.waiting += len(calls)
 
     def take_waiting(self, shard: Shard) -> list[Call[Any]]:
-        """Takes out the calls that wait for the shard, in order, and forgets those that have ended."""
+        """Remove and return the calls that wait for the shard, in order, without those that have ended."""
         calls, shard.waiting = shard.waiting, []
         self.waiting -= len(calls)
         return sorted([call for call in calls if not call.has_ended], key=_by_order)
 
     def resume(self, shard: Shard) -> None:
-        """Lets what waits for the shard go on, if it may; called too when the shard was acquired."""
+        """Dispatch the calls that wait for the shard, if it has a reachable owner and their order would be kept."""
         node = self.owner(shard)
         if shard.waiting and (node is not None or shard.direct) and _may_follow(shard, node):
             for call in self.take_waiting(shard):
@@ -143,13 +146,13 @@ class Routing:
         dispatch = Dispatch(call, shard, node, shard.owner_tenure, number)
         self.effects.append(dispatch)
         if node is not None:
-            self._out[node][number] = dispatch
+            self._in_flight[node][number] = dispatch
             shard.out, shard.out_to = shard.out + 1, (node, shard.owner_tenure)
             self.out += 1
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
-        """Ends a sending that was answered or could not be made, and returns its call; ``None`` for an old answer."""
-        sent = self._take_out(node, number)
+        """End a transmission that was answered or could not be sent. Return its call, or ``None`` if it is outdated."""
+        sent = self._remove_in_flight(node, number)
         if sent is None:
             return None
         if sent.shard.waiting:
@@ -157,38 +160,38 @@ class Routing:
         return sent.call
 
     def returned(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> None:
-        """Takes back the calls that a node has returned, of which some may have ``acted``."""
-        for sent in self._take_back(node, numbers, acted):
+        """Requeue the calls that ``node`` has returned. Those whose numbers are in ``acted`` may have run there."""
+        for sent in self._requeue(node, numbers, acted):
             shard = sent.shard
             shard.refuses |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
             self.resume(shard)
 
-    def _take_back(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
-        back = [sent for number in numbers if (sent := self._take_out(node, number)) is not None]
+    def _requeue(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
+        back = [sent for number in numbers if (sent := self._remove_in_flight(node, number)) is not None]
         for sent in back:
             sent.shard.out_to = None
             if sent.call.queue_again(executed_perhaps=sent.number in acted):
                 self._wait(sent.shard, [sent.call])
         return back
 
-    def _take_out(self, node: str, number: int) -> Dispatch | None:
-        sent = self._out[node].pop(number, None) if node in self._out else None
+    def _remove_in_flight(self, node: str, number: int) -> Dispatch | None:
+        sent = self._in_flight[node].pop(number, None) if node in self._in_flight else None
         if sent is not None:
             sent.shard.out -= 1
             self.out -= 1
         return sent
 
     def tick(self, now: float) -> None:
-        """Forgets calls that have ended, and tries those that wait again."""
-        for node, out in self._out.items():
+        """Drop the calls that have ended, and try again to dispatch the calls that wait."""
+        for node, out in self._in_flight.items():
             for number in [number for number, sent in out.items() if sent.call.has_ended]:
-                # No answer may ever come, and the shard's other calls would wait for it.
-                self._take_out(node, number)
+                # The answer may never come, and the shard's other calls would keep waiting for it.
+                self._remove_in_flight(node, number)
         for shard in self._shards:
             shard.refuses = False
             for call in self.take_waiting(shard):
                 if not self._has_owners and call.deadline <= now + TICK_S:
-                    # Its deadline would not say what is wrong.
+                    # Fail the call just before its deadline, because a plain timeout would not name the cause.
                     self.effects.append(Shed(call, Unavailable(str(call.pid), _NO_OWNERS)))
                 else:
                     self._wait(shard, [call])
@@ -197,7 +200,7 @@ class Routing:
     # -------------------------------------------------------------------------------------------------------- owners
 
     def note_owner(self, node: str, tenures: Mapping[int, int]) -> None:
-        """Notes that a node owns these shards, each under that tenure; ignores tenures older than the known one."""
+        """Record that ``node`` owns the shards in ``tenures``. A tenure older than the known one is ignored."""
         for shard in (self._shards[number] for number in tenures if number < len(self._shards)):
             tenure = tenures[shard.number]
             if tenure > shard.owner_tenure or (tenure == shard.owner_tenure and shard.owner is None):
@@ -205,31 +208,31 @@ class Routing:
                 self.resume(shard)
 
     def connected(self, node: str) -> None:
-        """Notes a connection to the node, and sends the calls that have waited for it."""
+        """Record a new connection to ``node``, and dispatch the calls that were waiting for it."""
         self._connected.add(node)
         for shard in self._shards:
             self.resume(shard)
 
     def disconnected(self, node: str) -> None:
-        """Takes back the calls that are out at a disconnected node: they go out again, as a further attempt."""
+        """Record a lost connection, and requeue the calls in flight to ``node`` as further attempts."""
         self._connected.discard(node)
-        self._give_up(node)
+        self._requeue_all(node)
 
     def members(self, addresses: Collection[str], *, has_owners: bool) -> None:
-        """Takes the addresses of all living members, leaving ones included, and whether any of them may own shards.
+        """Set the addresses of all members, including leaving ones, and whether any member may own shards.
 
-        What is out at somebody who is no member any more is as good as lost.
+        Calls in flight to a node that is not a member any more are requeued, as if its connection were lost.
         """
         self._has_owners = has_owners
         for shard in self._shards:
             if shard.owner not in addresses:
                 shard.owner = None
-        for node in sorted(self._out.keys() - addresses):
-            self._give_up(node)
+        for node in sorted(self._in_flight.keys() - addresses):
+            self._requeue_all(node)
 
-    def _give_up(self, node: str) -> None:
-        numbers = dict.fromkeys(self._out.get(node, ()))
-        back = self._take_back(node, numbers, numbers)
-        self._out.pop(node, None)
+    def _requeue_all(self, node: str) -> None:
+        numbers = dict.fromkeys(self._in_flight.get(node, ()))
+        back = self._requeue(node, numbers, numbers)
+        self._in_flight.pop(node, None)
         for sent in back:
             self.resume(sent.shard)

@@ -11,7 +11,7 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """Settings for shard ownership, routing, passivation, and the delivery of messages and reminders."""
 
     acquire_timeout_s: float = 3.0
-    """The time limit for acquiring or releasing shards, after which the node retries. If the store is always slower
+    """The time limit for acquiring or giving up shards, after which the node retries. If the store is always slower
     than this, the node never owns a shard.
     """
 

@@ -1,4 +1,4 @@
-"""The owner's side of ``ActorSystem.events``: tells other nodes which of the entities they follow have new events."""
+"""The owner's side of ``ActorSystem.events``: notifies other nodes when entities that they follow have new events."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ __all__ = ["EntitiesChanged", "EntitiesFollowed", "Subscribers"]
 
 
 class EntitiesFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-followed"):
-    """Changes the set of entities that the sender follows here. The set ends with the connection."""
+    """A message that subscribes its sender to entities, or unsubscribes it. Subscriptions end with the connection."""
 
     added: tuple[str, ...]
     removed: tuple[str, ...]
 
 
 class EntitiesChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-changed"):
-    """These entities may have new events. The first such message also confirms a subscription."""
+    """A notification that these entities may have new events. The first one also confirms a subscription."""
 
     streams: tuple[str, ...]
 
 
 class Subscribers:
-    """The entities that each other node follows: at most ``limit`` per node. A node polls for the rest."""
+    """The entities that each other node has subscribed to, up to ``limit`` per node. A node polls for the rest."""
 
     def __init__(self, remoting: Remoting, *, limit: int) -> None:
         self._remoting = remoting
@@ -36,7 +36,7 @@ class Subscribers:
         remoting.subscribe(self._peer_changed)
 
     def changed(self, streams: Set[str]) -> None:
-        """Notifies the nodes that follow any of these entities."""
+        """Notify the nodes that follow any of these entities."""
         for address, followed in self.by_address.items():
             if found := followed & streams:
                 self._remoting.send(address, EntitiesChanged(tuple(sorted(found))))

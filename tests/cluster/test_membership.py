@@ -122,9 +122,9 @@ def test_a_hundred_nodes_of_which_ten_die_while_ten_others_join() -> None:
     village = Village(4, *names)
     village.run_until(lambda: village.agree(names), within_s=10.0)
     village.run(5)
-    before = village.announcements
+    before = village.heartbeats
     village.run(10)
-    assert village.announcements - before <= 100 * 10 * 1.1, "more than one statement a second and node"
+    assert village.heartbeats - before <= 100 * 10 * 1.1, "more than one statement a second and node"
     for name in names[:10]:
         village.kill(name)
     new = [f"m{number}" for number in range(10)]
@@ -174,9 +174,9 @@ def test_what_changes_while_an_answer_is_on_its_way_is_looked_at_at_once() -> No
     village.run(3)
     core = village.villagers["a"].core
     village.villagers["a"].asking = True  # From here on the test does it.
-    said = core.announcement(village.now_s)
+    said = core.heartbeat(village.now_s)
     present = now(village.store.announce(said.member, said.record))
-    core.look(village.now_s)
+    core.refresh(village.now_s)
     core.answered(village.now_s + 0.01, present)
     assert core.wake_s <= village.now_s + 0.02
 

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from actorkit.cluster.member import Member, Status
-from actorkit.cluster.membership import Announcement, Membership
+from actorkit.cluster.membership import Heartbeat, Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
@@ -68,7 +68,7 @@ class Village:
         self.store_up = True
         self.closed: set[frozenset[str]] = set()
         """Roads on which nothing comes through."""
-        self.announcements = 0
+        self.heartbeats = 0
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self.lives = count(1)
@@ -149,28 +149,28 @@ class Village:
         if not villager.asking and villager.core.wake_s <= self.now_s:
             villager.asking = True
             core, asked_s = villager.core, self.now_s
-            announcement = core.announcement(asked_s)
+            heartbeat = core.heartbeat(asked_s)
             self.at(
-                self.now_s + self.random.random() * 0.01, lambda: self._announce(villager, core, asked_s, announcement)
+                self.now_s + self.random.random() * 0.01, lambda: self._announce(villager, core, asked_s, heartbeat)
             )
 
-    def _announce(self, villager: Villager, core: Membership, asked_s: float, said: Announcement) -> None:
-        self.announcements += 1
+    def _announce(self, villager: Villager, core: Membership, asked_s: float, said: Heartbeat) -> None:
+        self.heartbeats += 1
         villager.asking = False
         if not self.store_up or not villager.running or core is not villager.core:
             return
         present = now(self.store.announce(said.member, said.record, joins=said.joins, gone=said.gone))
         core.answered(self.now_s, present)
-        if core.over is None:
+        if core.exclusion_reason is None:
             villager.valid_until_s = asked_s + SETTINGS.lease_s * (1 - SETTINGS.clock_rate_error)
         else:
-            villager.excluded.append(core.over)
+            villager.excluded.append(core.exclusion_reason)
             villager.valid_until_s = 0.0
             now(self.store.depart(said.member))
             villager.core = villager.born()
         if said.is_news:
             for there in villager.connected:
-                self.at(self.now_s + CONNECTS_S, lambda there=there: self.villagers[there].core.look(self.now_s))
+                self.at(self.now_s + CONNECTS_S, lambda there=there: self.villagers[there].core.refresh(self.now_s))
         for member in core.members:
             self._connect(villager, member)
 
@@ -186,4 +186,4 @@ class Village:
         for here, there in ((one, other), (other, one)):
             self.villagers[here].connected.add(there)
             self.villagers[here].core.connected(there)
-        self.villagers[other].core.look(self.now_s)
+        self.villagers[other].core.refresh(self.now_s)

@@ -266,7 +266,7 @@ async def test_a_message_that_is_sent_while_its_lane_is_read_follows_at_once(
 async def test_large_messages_follow_smaller_ones_at_once_and_few_are_under_way(
     nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("actorkit.outbox.relay._UNDER_WAY_MAX_BYTES", 150_000)
+    monkeypatch.setattr("actorkit.outbox.relay._IN_PROGRESS_MAX_BYTES", 150_000)
     system = await nodes.start(journal)
     under_way: set[int] = set()
     Parrot.listening = lambda: under_way.add(system.relay.under_way)
@@ -332,12 +332,12 @@ async def test_what_others_have_set_is_found_when_all_shards_are_looked_at(
 async def test_counts_of_empty_lanes_do_not_keep_a_long_one_from_being_counted(
     nodes: Nodes, journal: ScriptedJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("actorkit.outbox.relay._LANES_MAX", 2)
+    monkeypatch.setattr("actorkit.outbox.relay._CHANNELS_MAX", 2)
     system = await nodes.start(journal, lane_max_messages=5)
     a = system.get(Parrot, "a")
     await system.served()
     # As is left of lanes whose last message was read before its sender heard that it is stored.
-    for waiting in system.relay._waiting.values():
+    for waiting in system.relay._backlogs.values():
         waiting.update({("x", "y"): 1, ("x", "z"): 1})
     await asyncio.sleep(system.settings.sharding.due_poll_s + 1)
     Parrot.deaf.add("b")

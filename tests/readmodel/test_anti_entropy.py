@@ -12,7 +12,7 @@ from actorkit.readmodel.anti_entropy import Send
 from actorkit.readmodel.documents import NOTHING, Document, Update
 from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.stamp import stamp_of, stamped
+from actorkit.readmodel.value_versions import value_version_of, versioned
 from tests.readmodel.village import GENERATION, Node, Village
 
 
@@ -84,7 +84,7 @@ def _trouble(seed: int, batch_bytes: int = 1 << 16) -> None:
         _one_trouble(village, random)
         for node in village.living:
             seen = before.setdefault(node.address, {})
-            assert all(node.shown[key] >= stamp for key, stamp in seen.items())
+            assert all(node.shown[key] >= value_version for key, value_version in seen.items())
             seen.update(node.shown)
             assert not village.lies(node, random.randrange(6))
     village.heal()
@@ -213,7 +213,7 @@ def one_and_its_peer(keys: int = 1, **settings: int) -> tuple[Node, Updates]:
     village.take_over(0, node)
     village.run(1.0)
     for number in range(keys):
-        node.publish(0, f"a/b/{number}", stamp_of(1, 1))
+        node.publish(0, f"a/b/{number}", value_version_of(1, 1))
     node.core.set_peers(["peer"], 0.0)
     return node, sent(node.core.take("peer", Want(GENERATION, 0, {0: NOTHING}), 0.0))
 
@@ -230,7 +230,7 @@ def sent(effects: object) -> Updates:
 def test_one_message_is_on_its_way_to_a_peer_at_a_time_and_what_waits_for_it_is_no_more_than_the_shards() -> None:
     node, message = one_and_its_peer()
     for sequence in range(2, 1000):
-        node.publish(0, "a/b/0", stamp_of(sequence, 1))
+        node.publish(0, "a/b/0", value_version_of(sequence, 1))
         assert node.core.flush(1.0) == []
     assert node.core.take("peer", Want(GENERATION, 12345, {}), 1.0) == []
     newest = sent(node.core.take("peer", Want(GENERATION, message.number, {}), 1.0))
@@ -256,7 +256,7 @@ def test_what_is_larger_than_a_message_travels_in_pieces_and_begins_again_where_
 
 def test_a_peer_that_does_not_answer_is_sent_something_again_after_a_time() -> None:
     node, _ = one_and_its_peer()
-    node.publish(0, "a/b/0", stamp_of(2, 1))
+    node.publish(0, "a/b/0", value_version_of(2, 1))
     assert node.core.flush(1.0) == []
     node.core.round(100.0)
     sent(node.core.take("peer", Want(GENERATION, 0, {0: NOTHING}), 100.0))
@@ -285,7 +285,7 @@ def carried(update: Update) -> Updates:
 
 
 def update_of(shard: int, epoch: int) -> Update:
-    update = Document(shard, epoch, {"a/b/c": stamped(stamp_of(1, 1), b"x")}, position=0).missing(NOTHING)
+    update = Document(shard, epoch, {"a/b/c": versioned(value_version_of(1, 1), b"x")}, position=0).missing(NOTHING)
     assert update is not None
     return update
 

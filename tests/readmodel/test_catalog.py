@@ -5,9 +5,9 @@ from __future__ import annotations
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Document, Update
 from actorkit.readmodel.messages import DocumentVersion
-from actorkit.readmodel.stamp import stamp_of, stamped
+from actorkit.readmodel.value_versions import value_version_of, versioned
 
-ENTRY = {"pool/free/p": stamped(stamp_of(1, 1), b"\x07")}
+ENTRY = {"pool/free/p": versioned(value_version_of(1, 1), b"\x07")}
 
 
 def update_of(epoch: int, views: int = 0) -> Update:
@@ -35,7 +35,10 @@ def test_a_position_says_nothing_of_views_that_its_writer_did_not_know() -> None
 
 
 def test_what_is_of_another_version_of_the_program_is_passed_on_by_a_new_owner() -> None:
-    newer = {"pool/free/p": stamped(stamp_of(1, 2), b"\x08"), "card/limit/c/1": stamped(stamp_of(3, 1), b"\x09")}
+    newer = {
+        "pool/free/p": versioned(value_version_of(1, 2), b"\x08"),
+        "card/limit/c/1": versioned(value_version_of(3, 1), b"\x09"),
+    }
     catalog = Catalog(1, owned_since=lambda shard: 6)
     for key, data in newer.items():
         catalog.put(0, key, data)
@@ -51,7 +54,7 @@ def test_an_age_holds_once_what_it_was_said_of_has_arrived() -> None:
     catalog = Catalog(1, owned_since=lambda shard: 0)
     update = update_of(6)
     state = DocumentVersion(0, 6, update.rotation, update.last, 500)
-    assert catalog.heard(state, 10.0, 10.1, 2.0), "nothing is here"
+    assert catalog.note_peer_version(state, 10.0, 10.1, 2.0), "nothing is here"
     assert catalog.age_s(0, 12.0) == float("inf")
     catalog.take(update)
     assert catalog.age_s(0, 12.0) == 2.5
@@ -62,13 +65,13 @@ def test_what_is_on_its_way_is_asked_for_only_when_it_is_late() -> None:
     update = update_of(6)
     catalog.take(update)
     newer = [DocumentVersion(0, 6, update.rotation, update.last + number, 0) for number in (1, 2)]
-    assert not catalog.heard(newer[0], 10.0, 10.0, 2.0)
-    assert not catalog.heard(newer[1], 11.0, 11.0, 2.0)
-    assert catalog.heard(newer[1], 12.0, 12.0, 2.0)
+    assert not catalog.note_peer_version(newer[0], 10.0, 10.0, 2.0)
+    assert not catalog.note_peer_version(newer[1], 11.0, 11.0, 2.0)
+    assert catalog.note_peer_version(newer[1], 12.0, 12.0, 2.0)
 
 
 def test_keys_and_bytes_are_those_of_the_newest_values() -> None:
     catalog = Catalog(2, owned_since=lambda shard: 0)
     for sequence in (1, 3, 2):
-        catalog.put(1, "a/b/c", stamped(stamp_of(sequence, 1), bytes(sequence)))
+        catalog.put(1, "a/b/c", versioned(value_version_of(sequence, 1), bytes(sequence)))
     assert (catalog.keys, catalog.size_bytes) == (1, 5 + 10 + 3)

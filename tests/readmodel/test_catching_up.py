@@ -55,7 +55,7 @@ class Reading:
             cast("Any", self.journal),
             cast("Any", self.journal),
             position=({} if positions is None else positions).get,
-            may_be_told=lambda shard: shard in told,
+            expects_document=lambda shard: shard in told,
             caught_up=lambda shard, epoch, head: self.caught_up.append((shard, epoch, head)),
             wait_max_s=2.0,
             fatal=lambda error: None,

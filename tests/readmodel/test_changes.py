@@ -83,8 +83,8 @@ def test_a_reader_of_any_speed_knows_in_the_end_what_there_is(
                 assert known is None or known.version < change.entry.version, "versions only grow, and none comes twice"
                 assert change.entry == view.get(change.id), "what is told is the newest"
                 shown[change.id] = change.entry
-        assert len(changes._left) <= len(KEYS)
-        assert len(changes._told) <= len(KEYS)
+        assert len(changes._pending) <= len(KEYS)
+        assert len(changes._yielded) <= len(KEYS)
     assert shown == view.find(**conditions).entries
     assert told <= 3 + sum(action == "put" for action, _, _ in steps)
     assert changes.position == values.subscribe().newest

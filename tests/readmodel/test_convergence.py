@@ -20,7 +20,7 @@ from pycrdt import Doc, Map
 from actorkit.readmodel import documents
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import Update
-from actorkit.readmodel.stamp import sequence_of, stamp_in, stamp_of, stamped
+from actorkit.readmodel.value_versions import sequence_of, value_version_in, value_version_of, versioned
 
 SHARD = 0
 KEYS = [f"Pool/availability/{n}" for n in range(4)]
@@ -58,9 +58,9 @@ class Journal:
         return dict(self.log[:position])
 
     def commit(self, key: str, deleted: bool) -> None:
-        sequence = sequence_of(stamp_in(self.newest[key])) + 1 if key in self.newest else 1
+        sequence = sequence_of(value_version_in(self.newest[key])) + 1 if key in self.newest else 1
         payload = b"" if deleted else f"{key} at {sequence}".encode()
-        self.newest[key] = stamped(stamp_of(sequence, 0), payload)
+        self.newest[key] = versioned(value_version_of(sequence, 0), payload)
         self.log.append((key, self.newest[key]))
 
 

@@ -15,14 +15,14 @@ from pycrdt import Doc, Map
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Version
 from actorkit.readmodel.messages import Updates
-from actorkit.readmodel.stamp import stamp_of, stamped
+from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.wire import Codec
 
 SHARD, EPOCH = 3, 7
 
 
 def value(sequence: int, payload: bytes = b"x") -> bytes:
-    return stamped(stamp_of(sequence, 0), payload)
+    return versioned(value_version_of(sequence, 0), payload)
 
 
 class Written:

@@ -15,32 +15,32 @@ KEYS = ["a", "b", "c"]
 STAMPS = st.sampled_from([sequence << 16 | view_version for sequence in range(7) for view_version in (1, 2)])
 
 
-def value(key: str, stamp: int) -> str | None:
+def value(key: str, value_version: int) -> str | None:
     """One value for each stamp, as the journal guarantees; some are deletions."""
-    return None if stamp % 3 == 0 else f"{key}{stamp}"
+    return None if value_version % 3 == 0 else f"{key}{value_version}"
 
 
 @pytest.mark.verifies("P6")
 @given(st.lists(st.tuples(st.sampled_from(KEYS), STAMPS), max_size=40), st.randoms(use_true_random=False))
 def test_any_order_and_any_repetition_give_the_same(puts: list[tuple[str, int]], rng: object) -> None:
     straight: LwwMap[str] = LwwMap()
-    for key, stamp in puts:
-        straight.put(key, stamp, value(key, stamp))
+    for key, value_version in puts:
+        straight.put(key, value_version, value(key, value_version))
     mixed = [*puts, *puts[::2]]
     rng.shuffle(mixed)  # type: ignore[attr-defined]
     other: LwwMap[str] = LwwMap()
-    stamps = dict.fromkeys(KEYS, 0)
-    for key, stamp in mixed:
-        assert other.put(key, stamp, value(key, stamp)) == (stamp > stamps[key])
-        stamps[key] = max(stamps[key], stamp)
-        assert other.stamp(key) == stamps[key], "a stamp never goes down"
+    value_versions = dict.fromkeys(KEYS, 0)
+    for key, value_version in mixed:
+        assert other.put(key, value_version, value(key, value_version)) == (value_version > value_versions[key])
+        value_versions[key] = max(value_versions[key], value_version)
+        assert other.value_version(key) == value_versions[key], "a stamp never goes down"
     assert dict(other.entries) == dict(straight.entries)
     for key in KEYS:
-        newest = max((stamp for known, stamp in puts if known == key), default=None)
+        newest = max((value_version for known, value_version in puts if known == key), default=None)
         entry = straight.entries.get(key)
         expected = None if newest is None else value(key, newest)
         assert (entry.value if entry else None) == expected
-        assert straight.stamp(key) == (newest or 0)
+        assert straight.value_version(key) == (newest or 0)
         assert straight.version(key) == (newest or 0) >> 16
 
 
@@ -49,7 +49,7 @@ def test_of_two_views_of_one_event_that_of_the_newer_program_counts() -> None:
     new: LwwMap[str] = LwwMap(view_version=2)
     assert old.publish("a", 5, "old")
     assert new.publish("a", 5, "new")
-    assert old.put("a", new.stamp("a"), "new")
+    assert old.put("a", new.value_version("a"), "new")
     assert not new.put("a", 5 << 16 | 1, "old")
     assert old.entries == new.entries == {"a": ("new", 5)}
     assert old.publish("a", 6, "old again"), "a newer event counts more than a newer program"

@@ -5,13 +5,13 @@ import sys
 import threading
 
 from actorkit.readmodel.documents import NOTHING, Copy, Document
-from actorkit.readmodel.stamp import stamp_of, stamped
+from actorkit.readmodel.value_versions import value_version_of, versioned
 
 
 def test_a_copy_can_be_freed_on_another_thread(monkeypatch):
     errors = []
     monkeypatch.setattr(sys, "unraisablehook", lambda unraisable: errors.append(unraisable.exc_value))
-    entries = {"a": stamped(stamp_of(1, 0), b"x")}
+    entries = {"a": versioned(value_version_of(1, 0), b"x")}
     document, copies = Document(3, 7, entries, position=0), [Copy(3, 7)]
     assert copies[0].apply(document.missing(NOTHING)) == entries
     thread = threading.Thread(target=lambda: (copies.clear(), gc.collect()))

@@ -6,8 +6,8 @@ import pytest
 
 from actorkit import PersistentActor, published
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.readmodel.stamp import stamp_of, stamped
 from actorkit.readmodel.tables import ReadModelCounters, Tables
+from actorkit.readmodel.value_versions import value_version_of, versioned
 from tests.persistence.actors import AccountState, Put
 
 
@@ -51,7 +51,7 @@ def test_of_a_value_that_does_not_fit_here_nothing_is_shown_rather_than_an_older
         (3, b"\xa4good", "good"),
         (4, b"", None),
     ):
-        tables.take({"letter/text/p": stamped(stamp_of(sequence, 1), payload)})
+        tables.take({"letter/text/p": versioned(value_version_of(sequence, 1), payload)})
         assert table.values.version("p") == sequence
         entry = table.values.entries.get("p")
         assert (None if entry is None else entry.value) == shown
@@ -62,11 +62,14 @@ def test_what_a_newer_program_publishes_does_not_replace_what_is_known_here_unle
     table = tables.get("purse", "balance")
     assert table is not None
     tables.take(
-        {"purse/balance/p": stamped(stamp_of(1, 1), b"\x07"), "purse/cents/p": stamped(stamp_of(1, 1), b"\x07")}
+        {
+            "purse/balance/p": versioned(value_version_of(1, 1), b"\x07"),
+            "purse/cents/p": versioned(value_version_of(1, 1), b"\x07"),
+        }
     )
-    tables.take({"purse/balance/p": stamped(stamp_of(2, 2), b"\xa18")})
+    tables.take({"purse/balance/p": versioned(value_version_of(2, 2), b"\xa18")})
     assert table.values.entries == {"p": (7, 1)}
-    tables.take({"purse/balance/p": stamped(stamp_of(3, 2), b"\x09")})
+    tables.take({"purse/balance/p": versioned(value_version_of(3, 2), b"\x09")})
     assert table.values.entries == {"p": (9, 3)}
 
 

@@ -14,8 +14,8 @@ from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Discarded, Eff
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.messages import Message, Updates
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.stamp import sequence_of, stamp_in, stamp_of, stamped
 from actorkit.readmodel.tables import ReadModelCounters
+from actorkit.readmodel.value_versions import sequence_of, value_version_in, value_version_of, versioned
 from actorkit.testing.simulation.randomness import SeededRandomness
 from tests.support.virtual_time import VirtualTime
 
@@ -49,8 +49,8 @@ class Node:
         self.sent = 0
         self.sent_bytes = 0
 
-    def show(self, key: str, stamp: int) -> None:
-        self.shown[key] = max(stamp, self.shown.get(key, 0))
+    def show(self, key: str, value_version: int) -> None:
+        self.shown[key] = max(value_version, self.shown.get(key, 0))
 
     def do(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
@@ -58,7 +58,7 @@ class Node:
                 self.village.send(self, effect.address, effect.message)
             elif isinstance(effect, Changed):
                 for key, data in effect.values.items():
-                    self.show(key, stamp_in(data))
+                    self.show(key, value_version_in(data))
             elif isinstance(effect, Discarded):
                 self.refused.append(effect.why)
 
@@ -72,12 +72,12 @@ class Node:
         if self.alive:
             self.do(self.core.flush(self.village.now_s))
 
-    def publish(self, shard: int, key: str, stamp: int) -> None:
+    def publish(self, shard: int, key: str, value_version: int) -> None:
         """What this node has committed is known to its entities."""
         if not self.alive:
             return
-        self.show(key, stamp)
-        if self.catalog.put(shard, key, stamped(stamp, b"x")):
+        self.show(key, value_version)
+        if self.catalog.put(shard, key, versioned(value_version, b"x")):
             self.core.changed(shard)
             self.flush_later()
 
@@ -85,8 +85,8 @@ class Node:
         """It has read the log up to there."""
         if not self.alive:
             return
-        for key, stamp in self.village.committed[shard].items():
-            self.publish(shard, key, stamp)
+        for key, value_version in self.village.committed[shard].items():
+            self.publish(shard, key, value_version)
         if self.catalog.begin(shard, epoch, head):
             self.core.changed(shard)
             self.flush_later()
@@ -177,11 +177,11 @@ class Village(VirtualTime):
         node = self.owners[shard]
         if node is None or not node.alive:
             return 0
-        stamp = stamp_of(sequence_of(self.committed[shard].get(key, 0)) + 1, 1)
-        self.committed[shard][key] = stamp
-        self.commits[shard].append((self.now_s, key, stamp))
-        self.later(self.random.uniform(*self.publish_s), lambda: node.publish(shard, key, stamp))
-        return stamp
+        value_version = value_version_of(sequence_of(self.committed[shard].get(key, 0)) + 1, 1)
+        self.committed[shard][key] = value_version
+        self.commits[shard].append((self.now_s, key, value_version))
+        self.later(self.random.uniform(*self.publish_s), lambda: node.publish(shard, key, value_version))
+        return value_version
 
     # ---------------------------------------------------------------------------------------------------------- checks
 
@@ -189,22 +189,24 @@ class Village(VirtualTime):
         """Where nodes do not show what is committed."""
         found: list[str] = []
         for committed in self.committed.values():
-            for key, stamp in committed.items():
+            for key, value_version in committed.items():
                 found += [
-                    f"{node.address} shows {key} at {node.shown.get(key, 0)} instead of {stamp}"
+                    f"{node.address} shows {key} at {node.shown.get(key, 0)} instead of {value_version}"
                     for node in self.living
-                    if node.shown.get(key, 0) != stamp
+                    if node.shown.get(key, 0) != value_version
                 ]
         return found
 
     def lies(self, node: Node, shard: int) -> list[str]:
         """What the node does not show though it says that it would."""
         fresh_s = self.now_s - node.catalog.age_s(shard, self.now_s)
-        newest = {key: stamp for at_s, key, stamp in self.commits[shard] if at_s + self.publish_s[1] < fresh_s}
+        newest = {
+            key: value_version for at_s, key, value_version in self.commits[shard] if at_s + self.publish_s[1] < fresh_s
+        }
         return [
-            f"{node.address} shows {key} at {node.shown.get(key, 0)}, not {stamp}, fresh as of {fresh_s}"
-            for key, stamp in newest.items()
-            if node.shown.get(key, 0) < stamp
+            f"{node.address} shows {key} at {node.shown.get(key, 0)}, not {value_version}, fresh as of {fresh_s}"
+            for key, value_version in newest.items()
+            if node.shown.get(key, 0) < value_version
         ]
 
     # --------------------------------------------------------------------------------------------------------- network

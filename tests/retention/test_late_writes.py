@@ -96,7 +96,7 @@ async def test_late_calls_and_messages_leave_no_rows(tmp_path):
     async def pass_days():
         for _ in range(4):
             clock.skip(days=8)
-            system.relay.owes(0)
+            system.relay.mark_due(0)
             async with asyncio.timeout(60):
                 while rows(BUSY, clock.wall_us()):
                     await asyncio.sleep(0.01)

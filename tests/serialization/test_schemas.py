@@ -19,7 +19,7 @@ from msgspec import UNSET, Meta, UnsetType
 from actorkit import Event, added
 from actorkit.errors import DeclarationError
 from actorkit.serialization.encoding import Encoding
-from actorkit.serialization.schemas import Incompatibility, described, encode_schema, incompatibilities, schema_of
+from actorkit.serialization.schemas import Incompatibility, encode_schema, format_schema, incompatibilities, schema_of
 
 
 class Colour(enum.Enum):
@@ -402,4 +402,4 @@ def test_equal_forms_are_equal_text_whatever_the_order() -> None:
 def test_forms_are_described_as_people_write_them() -> None:
     event = make_event({"a": list[int] | None, "b": Colour, "c": Money, "d": dict[str, date]})
     told = "a: list[int] | None, b: 'blue' | 'red', c: {cents}, d: dict[str, date]"
-    assert described(encode_schema(schema_of(event))) == told
+    assert format_schema(encode_schema(schema_of(event))) == told

@@ -17,7 +17,7 @@ import msgspec
 
 from actorkit.cluster.cluster import MembersChanged
 from actorkit.cluster.member import Status
-from actorkit.cluster.membership import Announcement, Membership
+from actorkit.cluster.membership import Heartbeat, Membership
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
@@ -346,7 +346,7 @@ class Node:
         elif core == "routing":
             self.routing.tick(self.model.now)
             if self.routing.waiting:
-                self.membership.look(self.model.now)
+                self.membership.refresh(self.model.now)
 
     def _route(self) -> None:
         effect: Any
@@ -374,7 +374,7 @@ class Node:
         )
 
     def _hand_off(self) -> None:
-        if not self.releasing and (drained := self.handoffs.look(self.model.now)):
+        if not self.releasing and (drained := self.handoffs.poll(self.model.now)):
             self.releasing = True
             epochs = {shard.number: shard.epoch for shard in drained}
             for shard in drained:
@@ -388,7 +388,7 @@ class Node:
     def _released(self, epochs: dict[int, int]) -> None:
         self.releasing = False
         shards = [self.shards[number] for number in epochs]
-        self.handoffs.released(self.model.now, shards)
+        self.handoffs.given_up(self.model.now, shards)
         for shard in shards:
             if shard.belongs_to is not None:
                 self.model.send(self.name, shard.belongs_to, ShardGivenUp(shard.number))
@@ -437,7 +437,7 @@ class Node:
             case ShardGivenUp():
                 self._acquire_soon()
             case MembersChanged():
-                self.membership.look(now)
+                self.membership.refresh(now)
             case _:
                 raise AssertionError(message)
 
@@ -672,18 +672,18 @@ class Node:
         self._announcing = True
         self.model.messages["announcement"] += 1
         core = self.membership
-        self.model.after(self.model.store.latency_s(), self._announce_in_store, core.announcement(self.model.now))
+        self.model.after(self.model.store.latency_s(), self._announce_in_store, core.heartbeat(self.model.now))
 
-    def _announce_in_store(self, said: Announcement) -> None:
+    def _announce_in_store(self, said: Heartbeat) -> None:
         inner, latency_s = self.model.store.inner, self.model.store.latency_s() / 2
         present = now(inner.announce(said.member, said.record, joins=said.joins, gone=said.gone))
         self.model.after(latency_s, self.soon, self._announced, said, present)
 
-    def _announced(self, said: Announcement, present: list[Presence]) -> None:
+    def _announced(self, said: Heartbeat, present: list[Presence]) -> None:
         self._announcing = False
         core = self.membership
         core.answered(self.model.now, present)
-        if core.over is not None:
+        if core.exclusion_reason is not None:
             self._begin_anew(said.member)
         else:
             self._acquire_soon()

@@ -41,10 +41,10 @@ class Bench:
     def later(self, by_s: float) -> list[int]:
         """Looks after that time, and says which shards were released."""
         self.now += by_s
-        drained = self.handoffs.look(self.now)
+        drained = self.handoffs.poll(self.now)
         for shard in drained:
             shard.lost()
-        self.handoffs.released(self.now, drained)
+        self.handoffs.given_up(self.now, drained)
         return [shard.number for shard in drained]
 
     @property

@@ -1,0 +1,45 @@
+"""Value versions, which decide which of two published values of an entity is newer.
+
+A *value version* is the pair of the entity's sequence number and the version of the view. The sequence number only
+grows, and for the same sequence number a higher view version wins. So the pair orders all values of a key without any
+clock. In memory it is one integer. Between nodes it precedes the payload in big-endian order, so comparing the first
+``VALUE_VERSION_BYTES`` bytes of two values compares their versions.
+
+A deletion is a value without a payload. Its version keeps an older value from coming back.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["VALUE_VERSION_BYTES", "sequence_of", "value_version_in", "value_version_of", "versioned", "view_version_of"]
+
+VALUE_VERSION_BYTES: Final = 10
+"""The size of an encoded value version: eight bytes for the sequence number, and two for the view version."""
+
+_VIEW_VERSION_BITS: Final = 16
+
+
+def value_version_of(sequence: int, view_version: int) -> int:
+    """Combine an entity's sequence number and a view version into one value version."""
+    return sequence << _VIEW_VERSION_BITS | view_version
+
+
+def sequence_of(value_version: int) -> int:
+    """Return the entity's sequence number in a value version."""
+    return value_version >> _VIEW_VERSION_BITS
+
+
+def view_version_of(value_version: int) -> int:
+    """Return the view version in a value version."""
+    return value_version % (1 << _VIEW_VERSION_BITS)
+
+
+def versioned(value_version: int, payload: bytes) -> bytes:
+    """Prefix a payload with its value version, for replication. An empty payload means that the value is deleted."""
+    return value_version.to_bytes(VALUE_VERSION_BYTES, "big") + payload
+
+
+def value_version_in(data: bytes) -> int:
+    """Return the value version of a replicated value that ``versioned`` has encoded."""
+    return int.from_bytes(data[:VALUE_VERSION_BYTES], "big")

@@ -1,0 +1,30 @@
+"""The items that ``ActorSystem.events`` yields. ``import actorkit`` loads this module, and not ``following``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Generic, TypeVar
+
+from actorkit.persistence.stream_starts import Deleted
+
+__all__ = ["EventEnvelope"]
+
+E_co = TypeVar("E_co", covariant=True)
+
+
+@dataclass(frozen=True)
+class EventEnvelope(Generic[E_co]):
+    """One stored event of an entity, as `ActorSystem.events` yields it.
+
+    Attributes:
+        version: The entity's version after this event. Pass it as `after` to resume. Versions can have gaps.
+        event: The event, upcast to its current class, or `Deleted`.
+        time: When the command ran, in UTC.
+        context: What the caller attached with `actorkit.context`.
+    """
+
+    version: int
+    event: E_co | Deleted
+    time: datetime
+    context: dict[str, str]
