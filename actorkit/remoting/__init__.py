@@ -1,9 +1,18 @@
 """Authenticated, ordered messaging between nodes, with batching and heartbeats.
 
-Start reading at `Remoting`. It runs over a `Transport`: WebSockets in production, and a simulated network in tests.
+Start reading at ``remoting``, the interface for the layers above. It runs over a ``Transport``: WebSockets in
+production, and a simulated network in tests.
+
+- Interface: ``remoting``, ``events`` (connection events), ``settings`` and ``tls``.
+- Connections: ``peering`` keeps one connection to each peer, and ``connection`` drives one of them.
+- Protocol logic, without I/O: ``handshake`` (its messages and keys), ``association`` (the states of one connection),
+  ``route`` (the states of one address), ``arbitration`` (which of two connections stays), ``send_queue``, and
+  ``security`` (checks of secrets and addresses, and the limit on new connections).
+- Network: ``transport`` (the protocols), ``aiohttp_transport`` and ``websocket_link``.
 """
 
-from actorkit.remoting.aiohttp_transport import AiohttpTransport
+from typing import TYPE_CHECKING
+
 from actorkit.remoting.connection import RemotingCounters
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent, Unreachable
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS
@@ -11,6 +20,22 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts, mutual_tls
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
+
+if TYPE_CHECKING:
+    from actorkit.remoting.aiohttp_transport import AiohttpTransport
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import aiohttp, which is slow to load, only when ``AiohttpTransport`` is used."""
+        if name != "AiohttpTransport":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)
+        from actorkit.remoting.aiohttp_transport import AiohttpTransport
+
+        return AiohttpTransport
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "PROTOCOL_VERSIONS",

@@ -1,8 +1,8 @@
-"""AiohttpTransport (a shell): links as WebSockets, one frame for each binary message, without compression.
+"""The default transport: each link is a WebSocket, and each frame is one uncompressed binary message.
 
-The listening side is bounded before anybody is known: in how many connections are half made, in how long they may take,
-and in how many bytes they may send until the handshake is over. Browsers, which always say from which page they come,
-are turned away: a page must not talk to a node on the machine of whoever looks at it.
+The listening side limits unauthenticated clients in their number, in the time that they may take, and in the bytes that
+they may send before the handshake ends. It rejects requests with an ``Origin`` header, which browsers always send, so
+that a web page cannot reach a node on its visitor's machine.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ PATH: Final = "/actorkit/remoting"
 
 _log = structlog.get_logger("actorkit.remoting")
 _http_log = logging.getLogger("actorkit.remoting.http")
-# aiohttp would write a traceback for each stranger who talks nonsense, which fills the disk.
+# aiohttp would write a traceback for each malformed request, so a client could fill the disk.
 _http_log.setLevel(logging.CRITICAL)
 
 _NOT_FOR_STRANGERS: Final = "This port is for the nodes of a cluster.\n"
@@ -40,10 +40,10 @@ _CLOSE_S: Final = 2.0
 
 
 class _Stranger(asyncio.Protocol):
-    """One connection to the listening socket: bounded until the handshake is over, and else aiohttp's."""
+    """An incoming TCP connection. It passes data on to aiohttp, and limits time and bytes until the handshake ends."""
 
     def __init__(self, strangers: _Strangers, protocol: asyncio.Protocol) -> None:
-        """``protocol`` talks HTTP."""
+        """Wrap ``protocol``, which is aiohttp's HTTP protocol for this connection."""
         self._strangers = strangers
         self._protocol = protocol
         self._admitted = False
@@ -87,18 +87,18 @@ class _Stranger(asyncio.Protocol):
         self._protocol.resume_writing()
 
     def upgraded(self) -> None:
-        """Ends the deadline of a connection that is gone, or has become a link, whose handshake has its own."""
+        """Cancel the time limit, because the connection has closed or is a WebSocket, whose handshake has its own."""
         self._strangers.end(self)
         if self._deadline is not None:
             self._deadline.cancel()
 
     def trust(self) -> None:
-        """Lifts all limits but that on frames, once the handshake is over."""
+        """Lift the limit on received bytes, after the handshake. The limit on the size of a frame stays."""
         self._bytes_left = None
 
 
 class _Strangers:
-    """Makes the protocols of new connections, and counts those that have not said yet what they want."""
+    """The listener's protocol factory. It limits the number of connections that have not become WebSockets yet."""
 
     def __init__(self, server: web.Server, admit: Callable[[str], bool], settings: RemotingSettings) -> None:
         self.settings = settings
@@ -111,7 +111,7 @@ class _Strangers:
         return _Stranger(self, self._server())
 
     def sender_of(self, request: web.BaseRequest) -> _Stranger | None:
-        """The connection on which a request came; ``None``: it is lost."""
+        """Return the connection on which a request arrived, or ``None`` if it has closed."""
         return self._open.get(request.transport)
 
     def begin(self, stranger: _Stranger, source: str) -> bool:
@@ -120,7 +120,7 @@ class _Strangers:
             return False
         if len(self._begun) >= self.settings.unauthenticated_max:
             oldest = next(iter(self._begun))
-            # At once, and not when the loop gets to say that it is lost: more may come until then.
+            # Remove it here, because more connections may arrive before the loop calls connection_lost.
             del self._begun[oldest]
             oldest.socket.abort()
         self._begun[stranger] = None
@@ -134,7 +134,7 @@ class _Strangers:
 
 
 class _ClientWebSocket(aiohttp.ClientWebSocketResponse):
-    """Keeps the connection's transport, which is needed to break it off."""
+    """A client WebSocket that keeps its asyncio transport, which is needed to abort the connection."""
 
     def __init__(self, reader: Any, writer: Any, protocol: Any, response: Any, *args: Any, **options: Any) -> None:
         super().__init__(reader, writer, protocol, response, *args, **options)
@@ -276,4 +276,4 @@ def _host_of(transport: asyncio.BaseTransport) -> str:
 
 
 def _nothing() -> None:
-    """Lifts no limit: an outgoing connection has none but the size of frames."""
+    """Do nothing when an outgoing link becomes trusted, because it has no limit to lift."""

@@ -1,12 +1,12 @@
-"""Arbitration: which of two connections between the same two nodes stays.
+"""The rules that decide which of two connections between the same two nodes stays.
 
-Both nodes may begin one at the same time, and either may begin a new one before the other has noticed that the old one
-is gone. Whoever is connected *to* decides, and both would decide alike:
+Both nodes may dial at the same time, and either may dial again before the other has noticed that the old connection is
+broken. The accepting node decides, by rules that give the same result on both nodes:
 
-- of two handshakes that cross, the one begun by the smaller node id stays;
-- an open connection gives way to a new one where the peer itself knows that the old one is over: it says so by naming
-  the session, or by having begun both (it makes its attempts one after the other and numbers them);
-- another incarnation at an address ends whatever there was with the one before.
+- If two handshakes cross, the one that the smaller node id started stays.
+- A new connection replaces an open one only if the peer knows that the old one has ended. The peer shows this by
+  naming the old session, or by a higher attempt number if it dialed both (it dials one attempt at a time).
+- A connection from a new incarnation at an address replaces any connection with the previous incarnation.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ __all__ = ["Applicant", "Existing", "admits"]
 
 
 class Applicant(msgspec.Struct, frozen=True):
-    """A peer that has proved itself and wants to be connected."""
+    """An authenticated peer that asks for a connection."""
 
     node: NodeId
     attempt: int
@@ -27,18 +27,18 @@ class Applicant(msgspec.Struct, frozen=True):
 
 
 class Existing(msgspec.Struct, frozen=True):
-    """The open connection to the same address."""
+    """The connection that is already open to the applicant's address."""
 
     node: NodeId
     session: bytes
     attempt: int | None
-    """The peer's attempt that made it. None: we made it."""
+    """The number of the peer's attempt that opened the connection, or ``None`` if this node dialed."""
 
 
 def admits(local: NodeId, incoming: Applicant, existing: Existing | None, *, greeting: bool) -> bool:
-    """True if the incoming connection becomes the one there is.
+    """Return whether to accept the incoming connection, in place of any other connection to that address.
 
-    ``greeting``: a handshake that we have begun with that address is under way.
+    ``greeting`` is true while this node's own handshake with that address is in progress.
     """
     if existing is not None and existing.node == incoming.node:
         if existing.attempt is None:

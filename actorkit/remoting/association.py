@@ -1,9 +1,9 @@
-"""Association: one connection as a state machine, from its first frame to its end.
+"""The state machine of one connection, from its first frame to its end.
 
-It does no I/O and reads no clock: frames and times go in, frames and messages come out. What may come in which state
-stands in ``_TRANSITIONS``; anything else ends the connection, because a peer that does not keep to the protocol is no
-peer. In two states its owner decides how it goes on: ``MEETING`` (the other end has said who it is; ``prove`` or
-``end``) and ``JUDGING`` (the other end has proved itself; ``accept`` or ``refuse``).
+It does no I/O and reads no clock: frames and times go in, and frames and messages come out. ``_TRANSITIONS`` lists the
+frames that each state allows. Any other frame violates the protocol and ends the connection. In two states the owner
+must decide: in ``MEETING`` the acceptor has identified itself (call ``prove`` or ``end``), and in ``JUDGING`` the
+initiator is authenticated (call ``accept`` or ``refuse``).
 
 ::
 
@@ -46,7 +46,7 @@ Body = bytes | memoryview
 
 
 class AssociationState(Enum):
-    """The stages of a connection."""
+    """The states of a connection. The module's docstring shows their order."""
 
     GREETING = "greeting"
     MEETING = "meeting"
@@ -63,40 +63,43 @@ _OPEN = AssociationState.OPEN
 
 
 class Association:
-    """One connection. ``initiate`` and ``listen`` make one; its owner sends ``outgoing`` after each call."""
+    """The protocol state of one connection. It starts as the acceptor, unless ``initiate`` is called.
+
+    After each method call, the owner must send the frames in ``outgoing``.
+    """
 
     def __init__(self, local: Local, codec: Codec, settings: RemotingSettings, now_s: float, nonce: bytes) -> None:
-        """``nonce`` is 32 unpredictable bytes of which nobody has heard before."""
+        """Start in the state ``LISTENING``. ``nonce`` must be 32 fresh, unpredictable bytes."""
         self.state = AssociationState.LISTENING
         self.why = ""
-        """The reason why the association has ended, once it has."""
+        """The reason why the association ended; empty until then."""
         self.reason = ""
-        """The other end's reason, where it has refused; one of ``RefusalReason``."""
+        """The ``RefusalReason`` that the peer gave, if it rejected the connection."""
         self.says_why = False
-        """True if it has ended with a frame that tells the other end so."""
+        """True if the last outgoing frame tells the peer why the connection ends, so the link must still deliver it."""
         self.peer: Peer | None = None
-        """The node at the other end; not to be believed before the state is ``JUDGING`` or ``OPEN``."""
+        """The node at the other end. Its identity is unverified until the state is ``JUDGING`` or ``OPEN``."""
         self.incoming: Applicant | None = None
-        """The facts that arbitration goes by, if the other end began the connection."""
+        """The peer's data for arbitration, or ``None`` if this node dialed."""
         self.session = b""
         self.outgoing: list[bytes] = []
-        """Frames to be sent, in this order. The owner takes them out."""
-        self.refused: list[WireError] = []
-        """The errors for which messages were dropped. The owner takes them out."""
+        """The frames to send, in order. The owner removes them when it sends them."""
+        self.decode_errors: list[WireError] = []
+        """The errors of received messages that could not be decoded. The owner removes them when it reports them."""
         self._local = local
         self._codec = codec
         self._settings = settings
         self._nonce = nonce
         self._began_s = now_s
-        self._heard_s = now_s
-        self._said_s = now_s
+        self._received_s = now_s
+        self._sent_s = now_s
         self._hello = b""
         self._secrets: Secrets | None = None
         self._sealer: Sealer | None = None
         self._opener: Opener | None = None
 
     def initiate(self, *, attempt: int, last_session: bytes) -> None:
-        """Begins the handshake from this side."""
+        """Start the handshake as the initiator, by queuing a ``Hello``."""
         local = self._local
         hello = Hello(
             oldest=local.versions[0],
@@ -116,35 +119,35 @@ class Association:
     # --------------------------------------------------------------------------------------------------------- frames
 
     def receive(self, now_s: float, frame: bytes) -> Sequence[msgspec.Struct]:
-        """Returns the messages of a frame, once the connection is open. A bad frame ends the connection."""
+        """Process a received frame, and return the messages in it. An invalid frame ends the connection."""
         if self.state is AssociationState.ENDED:
             return ()
         try:
             kind, body = open_handshake(frame) if self._opener is None else self._opener.open(frame)
             if kind is _BATCH and self.state is _OPEN:
-                # As the table says; it is what almost all frames are.
-                self._heard_s = now_s
+                # A shortcut past the table, because almost all frames are batches.
+                self._received_s = now_s
                 return self._on_batch(body)
             handle = self._TRANSITIONS.get((self.state, kind))
             if handle is None:
                 raise FrameError(f"An unexpected {kind.name} frame arrived in the state {self.state.value}.")
-            self._heard_s = now_s
+            self._received_s = now_s
             return handle(self, body)
         except FrameError as error:
             self.end(str(error))
             return ()
 
     def seal_batch(self, now_s: float, payloads: Sequence[bytes]) -> bytes:
-        """A frame with these encoded messages; it must be sent next."""
+        """Return a frame with these encoded messages. Frames are numbered, so it must be the next one sent."""
         assert self._sealer is not None
         assert self.state is AssociationState.OPEN
-        self._said_s = now_s
+        self._sent_s = now_s
         return self._sealer.seal(FrameKind.BATCH, batch_body(payloads))
 
     def _on_batch(self, body: Body) -> Sequence[msgspec.Struct]:
-        messages, refused = self._codec.decode_batch(body)
-        if refused:
-            self.refused.extend(refused)
+        messages, errors = self._codec.decode_batch(body)
+        if errors:
+            self.decode_errors.extend(errors)
         return messages
 
     def _on_heartbeat(self, body: Body) -> Sequence[msgspec.Struct]:
@@ -156,7 +159,7 @@ class Association:
         self.end("the peer has shut down")
         return ()
 
-    # ----------------------------------------------------------------------------------------------- the initiator's
+    # ----------------------------------------------------------------------------------------------------- initiator
 
     def _on_challenge(self, body: Body) -> Sequence[msgspec.Struct]:
         challenge = decode(Challenge, body)
@@ -175,11 +178,11 @@ class Association:
         return ()
 
     def prove(self) -> None:
-        """Sends this node's proof to the peer. Only in ``MEETING``."""
+        """Queue this node's proof that it knows the secret. The state must be ``MEETING``."""
         assert self.state is AssociationState.MEETING
         assert self._secrets is not None
         self.state = AssociationState.PROVING
-        self._say(FrameKind.PROOF, encode(Proof(self._secrets.proof_of("initiator"))))
+        self._queue(FrameKind.PROOF, encode(Proof(self._secrets.proof_of("initiator"))))
 
     def _on_accepted(self, body: Body) -> Sequence[msgspec.Struct]:
         assert self._secrets is not None
@@ -194,7 +197,7 @@ class Association:
         self.end(f"the peer refuses the connection: {refusal.why}")
         return ()
 
-    # ------------------------------------------------------------------------------------------------ the acceptor's
+    # ------------------------------------------------------------------------------------------------------ acceptor
 
     def _on_hello(self, body: Body) -> Sequence[msgspec.Struct]:
         hello = decode(Hello, body)
@@ -218,12 +221,12 @@ class Association:
                 authenticated=bool(local.secret),
                 nonce=self._nonce,
             )
-            said = encode(challenge)
-            self._secrets = Secrets(local.secret, bytes(body), said)
+            encoded = encode(challenge)
+            self._secrets = Secrets(local.secret, bytes(body), encoded)
             self.peer = Peer(node, hello.address, version)
             self.incoming = Applicant(node, hello.attempt, hello.last_session)
             self.state = AssociationState.CHALLENGING
-            self._say(FrameKind.CHALLENGE, said)
+            self._queue(FrameKind.CHALLENGE, encoded)
         return ()
 
     def _on_proof(self, body: Body) -> Sequence[msgspec.Struct]:
@@ -235,19 +238,19 @@ class Association:
         return ()
 
     def accept(self) -> None:
-        """Lets the peer in. Only in ``JUDGING``."""
+        """Accept the authenticated peer, and open the connection. The state must be ``JUDGING``."""
         assert self.state is AssociationState.JUDGING
         assert self._secrets is not None
-        self._say(FrameKind.ACCEPTED, encode(Accepted(self._secrets.proof_of("acceptor"))))
+        self._queue(FrameKind.ACCEPTED, encode(Accepted(self._secrets.proof_of("acceptor"))))
         self._open(ours="acceptor", theirs="initiator")
 
     def refuse(self, reason: str, why: str) -> None:
-        """Tells the other end why it is refused, and ends. Only before ``OPEN``."""
+        """Queue a frame that tells the peer why it is rejected, and end the connection. It must not be open yet."""
         self.says_why = True
-        self._say(FrameKind.REFUSAL, encode(Refusal(reason, why[:512])))
+        self._queue(FrameKind.REFUSAL, encode(Refusal(reason, why[:512])))
         self.end(f"refused: {why}")
 
-    # ------------------------------------------------------------------------------------------------------- its life
+    # ----------------------------------------------------------------------------------------------------- life cycle
 
     def _open(self, *, ours: str, theirs: str) -> None:
         secrets, peer = self._secrets, self.peer
@@ -256,14 +259,14 @@ class Association:
         self._sealer = Sealer(peer.version, secrets.key_of(ours))
         self._opener = Opener(peer.version, secrets.key_of(theirs), self._settings.wire)
         self.session = secrets.session
-        self._said_s = self._heard_s
+        self._sent_s = self._received_s
         self.state = AssociationState.OPEN
 
-    def _say(self, kind: FrameKind, body: bytes) -> None:
+    def _queue(self, kind: FrameKind, body: bytes) -> None:
         self.outgoing.append(handshake_frame(kind, body))
 
     def bid_farewell(self) -> None:
-        """Tells the peer that this node stops, and ends."""
+        """End the connection because this node is stopping, and notify the peer if the connection is open."""
         if self.state is AssociationState.OPEN:
             assert self._sealer is not None
             self.says_why = True
@@ -271,13 +274,13 @@ class Association:
         self.end("this node is stopping")
 
     def end(self, why: str) -> None:
-        """Ends the association, in any state. The first reason stays."""
+        """End the association, in any state. If it has already ended, the first reason is kept."""
         if self.state is not AssociationState.ENDED:
             self.state = AssociationState.ENDED
             self.why = why
 
     def tick(self, now_s: float) -> None:
-        """Does what is due: a heartbeat, or the end of one that is silent for too long."""
+        """Queue a heartbeat if one is due, or end the connection if the handshake or the peer has timed out."""
         settings = self._settings
         if self.state is AssociationState.ENDED:
             return
@@ -285,20 +288,20 @@ class Association:
             if now_s >= self._began_s + settings.handshake_timeout_s:
                 self.end(f"the handshake took more than {settings.handshake_timeout_s:g} s ({self.state.value})")
             return
-        if now_s >= self._heard_s + settings.idle_timeout_s:
+        if now_s >= self._received_s + settings.idle_timeout_s:
             self.end(f"nothing was received for {settings.idle_timeout_s:g} s")
-        elif now_s >= self._said_s + settings.heartbeat_s:
+        elif now_s >= self._sent_s + settings.heartbeat_s:
             assert self._sealer is not None
-            self._said_s = now_s
+            self._sent_s = now_s
             self.outgoing.append(self._sealer.seal(FrameKind.HEARTBEAT))
 
     @property
     def next_tick_s(self) -> float:
-        """The time at which ``tick`` has something to do next, unless anything happens before."""
+        """The time at which ``tick`` must be called next. Sending or receiving a frame may postpone it."""
         settings = self._settings
         if self.state is not AssociationState.OPEN:
             return self._began_s + settings.handshake_timeout_s
-        return min(self._heard_s + settings.idle_timeout_s, self._said_s + settings.heartbeat_s)
+        return min(self._received_s + settings.idle_timeout_s, self._sent_s + settings.heartbeat_s)
 
     _TRANSITIONS: ClassVar[dict[tuple[AssociationState, FrameKind], _Handler]] = {
         (AssociationState.GREETING, FrameKind.CHALLENGE): _on_challenge,
@@ -311,7 +314,7 @@ class Association:
         (AssociationState.OPEN, FrameKind.HEARTBEAT): _on_heartbeat,
         (AssociationState.OPEN, FrameKind.FAREWELL): _on_farewell,
     }
-    """The handler of each kind of frame that may come in each state."""
+    """The handler for each kind of frame that each state allows."""
 
 
 _Handler = Callable[[Association, Body], Sequence[msgspec.Struct]]

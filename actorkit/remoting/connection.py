@@ -1,4 +1,4 @@
-"""Connection (a shell): a link and the association that lives on it, with the timer that keeps it going."""
+"""Runs an ``Association`` on a network link: passes frames between the two, and owns the timer for heartbeats."""
 
 from __future__ import annotations
 
@@ -44,39 +44,39 @@ class RemotingCounters(msgspec.Struct):
 
 
 class ConnectionOwner(Protocol):
-    """The owner of a connection, which decides about the peer and is told of each change."""
+    """The callbacks through which a ``Connection`` asks for decisions about its peer and reports changes."""
 
     def met(self, connection: Connection) -> None:
-        """Answers a peer that has said who it is: by ``association.prove`` or ``end``."""
+        """Decide about a dialed peer that has identified itself: call ``association.prove`` or ``end``."""
         ...
 
     def judge(self, connection: Connection) -> None:
-        """Answers a peer that has proved itself: by ``association.accept`` or ``refuse``."""
+        """Decide about an authenticated incoming peer: call ``association.accept`` or ``refuse``."""
         ...
 
     def opened(self, connection: Connection) -> None:
-        """Notes that the connection is open."""
+        """Handle the successful end of the handshake."""
         ...
 
     def arrived(self, connection: Connection, messages: Sequence[msgspec.Struct]) -> None:
-        """Messages have come."""
+        """Handle the messages of one received frame."""
         ...
 
     def dropped(self, connection: Connection, errors: Sequence[WireError]) -> None:
-        """Messages have come that cannot be used."""
+        """Handle the errors of received messages that could not be decoded."""
         ...
 
     def drain(self, connection: Connection) -> None:
-        """Sends waiting messages, now that there is room for more frames."""
+        """Send queued messages, because the link has room for more frames again."""
         ...
 
     def ended(self, connection: Connection) -> None:
-        """Notes that the connection has ended. Called once, and last."""
+        """Handle the end of the connection. This is the last callback, and it is called once."""
         ...
 
 
 class Connection:
-    """Implements ``LinkHandler``."""
+    """One connection to a peer, from the handshake to its end. Implements ``LinkHandler``."""
 
     __slots__ = (
         *("_counters", "_ended", "_judged", "_loop", "_met", "_owner", "_stalled_at_s", "_stalled_max_s", "_timer"),
@@ -92,15 +92,18 @@ class Connection:
         *,
         stalled_max_s: float,
     ) -> None:
-        """``stalled_max_s`` is how long the other end may take nothing."""
+        """Start the timer. The connection ends if the peer accepts no data for ``stalled_max_s`` seconds."""
         self.link = link
         self.association = association
         self.opened_at_s: float | None = None
         self.writable_now = True
         self.prompt = False
-        """The newest batch has brought one message alone, and nothing was sent since: the answer to it, or what its
-        receiver sends next, leaves at once. After larger batches, and after that one, messages gather for a turn of the
-        loop, so that busy nodes fill their frames."""
+        """True if the next message should be sent at once, without batching.
+
+        That is so when the last received frame held a single message and nothing has been sent since, because calls are
+        then going back and forth one at a time. Otherwise messages collect for one turn of the loop, so that busy nodes
+        fill their frames.
+        """
         self._owner = owner
         self._counters = counters
         self._loop = asyncio.get_running_loop()
@@ -120,15 +123,15 @@ class Connection:
             counters.messages_received += len(messages)
             self.prompt = len(messages) == 1
             self._owner.arrived(self, messages)
-        if association.state is not AssociationState.OPEN or self.opened_at_s is None or association.refused:
-            self.settle()
+        if association.state is not AssociationState.OPEN or self.opened_at_s is None or association.decode_errors:
+            self.advance()
 
-    def settle(self) -> None:
-        """Does whatever the association's new state asks for."""
+    def advance(self) -> None:
+        """Act on the association's current state: call the owner, send outgoing frames, and close if it has ended."""
         association, owner = self.association, self._owner
-        if association.refused:
-            refused, association.refused = association.refused, []
-            owner.dropped(self, refused)
+        if association.decode_errors:
+            errors, association.decode_errors = association.decode_errors, []
+            owner.dropped(self, errors)
         if association.state is AssociationState.MEETING and not self._met:
             self._met = True
             owner.met(self)
@@ -152,7 +155,7 @@ class Connection:
                 self._put(frame)
 
     def send_batch(self, payloads: Sequence[bytes]) -> None:
-        """Sends one frame with these messages."""
+        """Send these encoded messages in one frame."""
         self.prompt = False
         self._counters.messages_sent += len(payloads)
         self._put(self.association.seal_batch(self._loop.time(), payloads))
@@ -174,12 +177,12 @@ class Connection:
         self.finish()
 
     def end(self, why: str) -> None:
-        """Ends it from this side."""
+        """End the connection from this side."""
         self.association.end(why)
         self.finish()
 
     def finish(self) -> None:
-        """Closes the link and tells the owner, after the association has ended."""
+        """Close the link and notify the owner, once. The association must have ended."""
         if self._ended:
             return
         self._ended = True
@@ -193,7 +196,7 @@ class Connection:
         if not self.writable_now and now_s >= self._stalled_at_s + self._stalled_max_s:
             self.association.end(f"the peer has accepted no data for {self._stalled_max_s:g} s")
         self.association.tick(now_s)
-        self.settle()
+        self.advance()
         if not self._ended:
             self._schedule()
 

@@ -1,4 +1,4 @@
-"""Events about peers, told in the order in which they happen."""
+"""The events that report when connections to peers open, close or fail."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Peer(msgspec.Struct, frozen=True):
 
     node: NodeId
     address: str
-    """The peer's remoting address, to which answers go."""
+    """The peer's remoting address. Send replies there."""
     version: int = 1
     """The protocol version that this connection speaks."""
 
@@ -45,4 +45,4 @@ class Unreachable(msgspec.Struct, frozen=True):
 
 
 PeerEvent = Connected | Disconnected | Unreachable
-"""An event that ``Remoting.subscribe`` tells."""
+"""An event that the subscribers of ``Remoting.subscribe`` receive."""

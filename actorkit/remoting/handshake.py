@@ -1,19 +1,20 @@
-"""Handshake: who is there, which protocol is spoken, and the proof that both know the cluster's secret.
+"""The handshake, in which two nodes identify themselves, choose a protocol version, and prove that they know the
+secret.
 
 ::
 
     initiator                                                     acceptor
        ── Hello     versions, node, address, nonce ───────────►
        ◄── Challenge  version, node, address, nonce ───────────
-       ── Proof     HMAC(secret, "initiator", transcript) ──►              it knows the secret, so: let it in
-       ◄── Accepted HMAC(secret, "acceptor", transcript) ──                it knows it too
+       ── Proof     HMAC(secret, "initiator", transcript) ──►              the initiator is authenticated
+       ◄── Accepted HMAC(secret, "acceptor", transcript) ──                the acceptor is authenticated
 
-The transcript is a hash of the Hello and the Challenge as they were on the wire. So a proof holds for these two nodes,
-these two nonces, this version and this direction only: it can neither be replayed, nor reflected to the one who made
-it, nor be got by changing what was offered. Both directions get keys of their own, derived from the secret and the
-transcript; whoever passes the handshake on unchanged still has no key, and so cannot add a frame of his own.
+The transcript is a hash of the bytes of the Hello and the Challenge. A proof is therefore valid only for these two
+nodes, these two nonces, this version and this direction. An attacker cannot replay it, reflect it to its sender, or
+obtain it by changing the offered versions. Each direction gets its own key, derived from the secret and the transcript.
+An attacker who forwards the handshake unchanged has no key, and so cannot inject frames.
 
-The initiator proves itself first, so that a stranger who knocks gets nothing from which he could guess at secrets. This
+The initiator gives its proof first, so an unauthenticated client receives nothing that helps to guess the secret. This
 is the challenge-response of ISO/IEC 9798-4 (mutual, three passes), with keys derived as in HKDF's second step.
 """
 
@@ -46,9 +47,10 @@ __all__ = [
 ]
 
 PROTOCOL_VERSIONS: Final = (1, 3)
-"""The oldest and the newest that this program speaks. A release that raises one keeps the other for one release.
+"""The oldest and newest protocol versions that this release supports. A release never raises both at once.
 
-Version 3 has the messages of version 2. A journal tells by it that a node can read packed gaps."""
+Version 3 has the same messages as version 2. It only shows the journal that a node can read packed gaps.
+"""
 
 NONCE_BYTES: Final = 32
 SECRET_MIN_BYTES: Final = 16
@@ -62,7 +64,7 @@ Digest = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The initiator says who it is."""
+    """The first message of the handshake, in which the initiator identifies itself and offers protocol versions."""
 
     oldest: Version
     newest: Version
@@ -70,16 +72,16 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Name
     address: Name
     authenticated: bool
-    """True if it has a secret and expects one."""
+    """True if the initiator has a secret, and so requires the acceptor to have one."""
     nonce: Nonce
     attempt: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """Numbers its attempts, so that a late one is told from a new one."""
+    """The number of this connection attempt, by which the acceptor tells a delayed attempt from a new one."""
     last_session: Digest = b""
-    """The sender's last session with this peer, which is over on the sender's side."""
+    """The id of the initiator's previous session with this peer, which the initiator knows to have ended."""
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor says who it is, and what is to be proved."""
+    """The reply to ``Hello``, with the acceptor's identity, the chosen protocol version, and a nonce for the proofs."""
 
     version: Version
     name: Name
@@ -90,38 +92,38 @@ class Challenge(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True):
-    """The initiator's proof; empty without a secret."""
+    """The initiator's proof that it knows the secret. It is empty if the cluster has no secret."""
 
     proof: Digest
 
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's proof; empty without a secret."""
+    """The last message of the handshake, with the acceptor's proof. The proof is empty if the cluster has no secret."""
 
     proof: Digest
 
 
 class RefusalReason:
-    """Reasons for refusing a connection, as names that programs go by."""
+    """The machine-readable reasons for rejecting a connection. These strings are sent between nodes."""
 
     VERSION = "no-common-version"
     ITSELF = "itself"
     SECRET = "wrong-secret"  # noqa: S105 - a name
     DUPLICATE = "connected-already"
     UNEXPECTED = "not-expected"
-    """The acceptor does not know this peer. If it comes to, it connects by itself."""
+    """The acceptor does not know the initiator as a member. If it learns of that member later, it dials it."""
     BUSY = "busy"
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True):
-    """No connection, and why. Not authenticated: it says no more than that the link will be closed."""
+    """The acceptor's rejection of a connection. It is not authenticated, so it proves only that the link will close."""
 
     reason: Annotated[str, msgspec.Meta(max_length=64)]
     why: Annotated[str, msgspec.Meta(max_length=512)]
 
 
 class Local(msgspec.Struct, frozen=True, kw_only=True):
-    """The local node, as it introduces itself."""
+    """The identity, secret and protocol versions with which this node takes part in handshakes."""
 
     node: NodeId
     address: str
@@ -132,13 +134,13 @@ class Local(msgspec.Struct, frozen=True, kw_only=True):
 Part = TypeVar("Part", Hello, Challenge, Proof, Accepted, Refusal)
 
 encode = msgspec.msgpack.Encoder().encode
-"""A part of the handshake as the body of its frame."""
+"""Encode a handshake message as the body of a frame."""
 
 _decoders = {part: msgspec.msgpack.Decoder(part) for part in (Hello, Challenge, Proof, Accepted, Refusal)}
 
 
 def decode(part: type[Part], body: bytes | memoryview) -> Part:
-    """Raises ``FrameError`` where the body is not that part."""
+    """Decode a frame's body as a handshake message of the given type. Raises ``FrameError`` if it is invalid."""
     try:
         decoded = _decoders[part].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -148,34 +150,34 @@ def decode(part: type[Part], body: bytes | memoryview) -> Part:
 
 
 def common_version(ours: tuple[int, int], theirs: tuple[int, int]) -> int | None:
-    """The newest that both speak."""
+    """Return the newest protocol version that lies in both ranges, or ``None`` if they do not overlap."""
     version = min(ours[1], theirs[1])
     return version if version >= max(ours[0], theirs[0]) else None
 
 
 class Secrets:
-    """The proofs and keys that follow from a secret and one handshake. Without a secret all are empty."""
+    """The proofs and keys that are derived from the secret and one handshake. Without a secret they are all empty."""
 
     __slots__ = ("_secret", "_transcript", "session")
 
     def __init__(self, secret: bytes, hello: bytes, challenge: bytes) -> None:
-        """``hello`` and ``challenge`` are the bodies as they were on the wire."""
+        """Hash the transcript. ``hello`` and ``challenge`` are the frame bodies exactly as they were sent."""
         self._secret = secret
         sized = len(hello).to_bytes(4, "big") + hello + len(challenge).to_bytes(4, "big") + challenge
         self._transcript = sha256(sized).digest()
         self.session = self._transcript[:_SESSION_BYTES]
-        """Names the session on both sides. No secret."""
+        """The id of the session, which is the same on both sides. It is not secret."""
 
     def proof_of(self, role: str) -> bytes:
-        """The proof that only the owner of the secret can give, in that role."""
+        """Return the proof that the ``"initiator"`` or the ``"acceptor"`` must give. Only the secret can produce it."""
         return self._derived(f"proof of {role}")
 
     def proves(self, role: str, proof: bytes) -> bool:
-        """True if it is that."""
+        """Return whether ``proof`` is the correct proof for this role. The comparison takes constant time."""
         return compare_digest(proof, self.proof_of(role))
 
     def key_of(self, role: str) -> bytes:
-        """The key of frames that this role sends."""
+        """Return the key that authenticates the frames that this role sends."""
         return self._derived(f"frames of {role}")
 
     def _derived(self, purpose: str) -> bytes:

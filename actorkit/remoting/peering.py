@@ -1,7 +1,7 @@
-"""Peering (a shell): one connection for each pair of nodes, made when there is something to send, and made again.
+"""Keeps one connection between each pair of nodes. It dials when there is a message to send, and redials with backoff.
 
-What may be done about an address stands in ``route``, what a connection goes through in ``association``, which of two
-connections stays in ``arbitration``. Here they meet the transport and the loop's timers.
+This module connects the protocol logic to the transport and the loop's timers. ``route`` has the states of an address,
+``association`` has the states of a connection, and ``arbitration`` decides between two connections.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, Protocol
 
 import msgspec
-import structlog
 
 from actorkit._util.clock import Randomness
 from actorkit.errors import ConnectionFailed, WireError
+from actorkit.logs import get_logger
 from actorkit.remoting.arbitration import Existing, admits
 from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.connection import Connection, RemotingCounters
@@ -32,33 +32,33 @@ __all__ = ["Peering", "Upper"]
 _OPEN = AssociationState.OPEN
 _BACKOFF = RouteState.BACKOFF
 
-_log = structlog.get_logger("actorkit.remoting")
+_log = get_logger("actorkit.remoting")
 
 
 class Upper(Protocol):
-    """The layer above peering, which gets its messages and events."""
+    """The layer above ``Peering``, which receives its messages and events. ``Remoting`` implements it."""
 
     @property
     def receivers(self) -> Mapping[type[msgspec.Struct], Callable[[Peer, Any], None]]:
-        """The receiver of each declared type of message."""
+        """The receiver function for each registered message type."""
         ...
 
     @property
     def expects(self) -> Callable[[str], bool]:
-        """True if a node that calls itself by this address may connect."""
+        """A function that returns whether a node that advertises a given address may connect."""
         ...
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
-        """Reports a receiver that has raised."""
+        """Report that the receiver of a message raised an exception."""
         ...
 
     def tell(self, event: PeerEvent) -> None:
-        """Reports what has become of a peer. Does not raise."""
+        """Deliver a connection event to the subscribers. This must not raise."""
         ...
 
 
 class _Dial:
-    """An attempt of ours to connect to an address."""
+    """One attempt of this node to connect to an address."""
 
     __slots__ = ("connection", "number", "task")
 
@@ -102,7 +102,7 @@ class Peering:
         self._loop: asyncio.AbstractEventLoop
 
     async def start(self, listen: str) -> str:
-        """Listens; returns this node's address, which has the port that was given for port 0."""
+        """Start listening, and return this node's address, with the actual port in place of port 0."""
         self._loop = asyncio.get_running_loop()
         bound = await self._transport.listen(listen, self)
         address = self._local.address
@@ -113,7 +113,7 @@ class Peering:
         return address
 
     async def stop(self) -> None:
-        """Sends what is queued where there is a connection, says farewell, and closes everything."""
+        """Flush the queues of connected peers, notify those peers, and close all connections and the transport."""
         if not self._running:
             return
         self._flush()
@@ -135,12 +135,12 @@ class Peering:
         await self._transport.close()
 
     def send(self, address: str, payload: bytes, fill: float = 1.0, *, urgent: bool = False) -> bool:
-        """Queues an encoded message, as ``Remoting.send`` has it. False: it was surely not sent."""
+        """Queue an encoded message, as ``Remoting.send`` describes. Return false if it will certainly not be sent."""
         route = self.routes.get(address) or self._route(address)
         if route is None or not self._running:
             accepted = False
         elif route.state is _BACKOFF:
-            # Nothing is accepted now, but once the wait is over it is tried again.
+            # The message is rejected, but the address is dialed again after the backoff.
             route.wanted = True
             accepted = False
         elif not route.send_queue.size_bytes and self._sent_promptly(route, payload):
@@ -157,7 +157,7 @@ class Peering:
         return True
 
     def _sent_promptly(self, route: Route, payload: bytes) -> bool:
-        """Sends a message without batching if calls come and go one at a time. False: it was not sent."""
+        """Send a message at once if the connection is ``prompt`` and writable. Return whether it was sent."""
         connection = self.open.get(route.address)
         if connection is None or not connection.prompt or not connection.writable_now:
             return False
@@ -165,14 +165,14 @@ class Peering:
         return True
 
     def at(self, address: str) -> Peer | None:
-        """The peer connected at that address, if any."""
+        """Return the peer that is connected at this address, or ``None``."""
         connection = self.open.get(self._aliases.get(address, address))
         return None if connection is None else connection.association.peer
 
     # --------------------------------------------------------------------------------------------------------- routes
 
     def _route(self, address: str) -> Route | None:
-        """Finds or makes the route to an address; ``None``: too many addresses are in use."""
+        """Find or create the route to an address. Return ``None`` if ``peers_max`` routes are in use."""
         address = self._aliases.get(address, address)
         route = self.routes.get(address)
         if route is None:
@@ -198,7 +198,7 @@ class Peering:
                 self._dial(route)
 
     def drain(self, connection: Connection) -> None:
-        """Sends what waits for this peer, as far as it takes it."""
+        """Send the messages that are queued for this connection's peer, until the link's buffer is full."""
         peer = connection.association.peer
         if peer is None or self.open.get(peer.address) is not connection:
             return
@@ -233,8 +233,8 @@ class Peering:
     def _dialed(self, route: Route, dial: _Dial, link: Link) -> LinkHandler:
         connection = dial.connection = self._connection(link)
         connection.association.initiate(attempt=dial.number, last_session=route.last_session)
-        # The link does not know yet whom to tell.
-        self._loop.call_soon(connection.settle)
+        # Not at once: the link has no handler until this method returns.
+        self._loop.call_soon(connection.advance)
         return connection
 
     def _connection(self, link: Link) -> Connection:
@@ -283,7 +283,7 @@ class Peering:
         self._give_up(route, "the peer refused this connection in favour of its own, which never arrived")
 
     def _abandon(self, address: str, why: str) -> None:
-        """Ends an attempt of ours, if there is one, without telling anybody."""
+        """Cancel this node's attempt to connect to an address, if there is one, without emitting an event."""
         dial = self._dials.pop(address, None)
         if dial is None:
             return
@@ -293,7 +293,7 @@ class Peering:
             dial.task.cancel()
 
     def met(self, connection: Connection) -> None:
-        """Handles a node's answer to our attempt to connect."""
+        """Continue the handshake with a dialed peer, or dial again if the peer advertises another address."""
         address, dial = next((each for each in self._dials.items() if each[1].connection is connection), ("", None))
         peer = connection.association.peer
         assert peer is not None
@@ -305,7 +305,7 @@ class Peering:
             self._rename(self.routes[address], peer.address)
 
     def _rename(self, route: Route, address: str) -> None:
-        """Moves what waits for a node to the address by which it calls itself."""
+        """Move a route's queued messages to the address that the peer advertises, and keep the old one as an alias."""
         old = route.address
         self._abandon(old, f"it is known as {address}")
         del self.routes[old]
@@ -324,7 +324,7 @@ class Peering:
     # ------------------------------------------------------------------------------------------------------- acceptor
 
     def admit(self, source: str) -> bool:
-        """True if one more connection from that host may be made."""
+        """Return whether the limits allow one more incoming connection from this host."""
         full = len(self._strangers) + len(self.open) >= self._settings.connections_max
         admitted = self._running and not full and self._admission.admit(self._loop.time(), source)
         if not admitted:
@@ -332,7 +332,7 @@ class Peering:
         return admitted
 
     def opened(self, connection: Connection) -> None:
-        """Puts a connection to use, once its handshake is over."""
+        """Start to use a connection whose handshake has succeeded."""
         peer = connection.association.peer
         assert peer is not None
         self._strangers.pop(connection, None)
@@ -352,7 +352,7 @@ class Peering:
         self.drain(connection)
 
     def judge(self, connection: Connection) -> None:
-        """Decides whether the connection of a peer that has proved itself becomes the one to use."""
+        """Accept or reject an authenticated incoming connection. If accepted, it replaces any other to that peer."""
         association = connection.association
         peer, incoming = association.peer, association.incoming
         assert peer is not None
@@ -375,7 +375,7 @@ class Peering:
             existing = Existing(current.association.peer.node, current.association.session, attempt)
         dial = self._dials.get(peer.address)
         greeting = dial is not None and dial.connection is not None
-        # What others have greeted us with in its name, and not proved, has no effect.
+        # Only authenticated connections count here, so a forged Hello in the peer's name has no effect.
         if not admits(self._local.node, incoming, existing, greeting=greeting):
             association.refuse(RefusalReason.DUPLICATE, "there is another connection between these two nodes")
             return
@@ -385,7 +385,7 @@ class Peering:
         association.accept()
 
     def accept(self, link: Link) -> Connection:
-        """Somebody has connected, and has to say who that is."""
+        """Start the handshake on an incoming link. If too many handshakes are in progress, end the oldest."""
         if len(self._strangers) >= self._settings.unauthenticated_max:
             self.counters.connections_turned_away += 1
             next(iter(self._strangers)).end("too many handshakes are in progress, and this one was the oldest")
@@ -396,26 +396,26 @@ class Peering:
     # ----------------------------------------------------------------------------------------------------- connections
 
     def arrived(self, connection: Connection, messages: Sequence[msgspec.Struct]) -> None:
-        """Gives messages to their receivers."""
+        """Pass each message to the receiver of its type, until the connection ends."""
         peer = connection.association.peer
         assert peer is not None
         association, receivers = connection.association, self._receivers
         for message in messages:
             try:
                 receivers[type(message)](peer, message)
-            except Exception as error:  # noqa: BLE001 - its defect; the connection goes on
+            except Exception as error:  # noqa: BLE001 - a bug in a receiver must not end the connection
                 self._upper.receiver_failed(message, error)
             if association.state is not _OPEN:
                 return
 
     def dropped(self, connection: Connection, errors: Sequence[WireError]) -> None:
-        """Messages have come that cannot be used."""
+        """Count and log received messages that could not be decoded."""
         self.counters.messages_dropped += len(errors)
         peer = connection.association.peer
         _log.warning("remoting.message_dropped", peer=str(peer and peer.node), count=len(errors), error=str(errors[0]))
 
     def ended(self, connection: Connection) -> None:
-        """Handles the end of a connection, or of an attempt at one."""
+        """Handle the end of an open connection, an incoming handshake or an outgoing attempt."""
         association = connection.association
         peer, why = association.peer, association.why
         if connection in self._strangers:

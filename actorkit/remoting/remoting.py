@@ -1,4 +1,4 @@
-"""Remoting: messages of declared types between nodes, over one connection for each pair of them.
+"""Sends messages of registered types between nodes, over one connection for each pair of nodes.
 
 ::
 
@@ -7,9 +7,9 @@
     remoting.subscribe(print)
     await remoting.start()
 
-What is promised: a message arrives at most once, and messages from one life of a node to another arrive in the order in
-which they were sent. Where a connection breaks, what was under way may be lost; ``Disconnected`` is told before
-anything of a later connection arrives. There are no replies here: those are messages of the layers above.
+A message arrives at most once, and the messages from one incarnation of a node to another arrive in the order in which
+they were sent. If a connection breaks, the messages in flight may be lost. Subscribers then receive ``Disconnected``
+before any message of a later connection. Remoting has no replies: the layers above send them as ordinary messages.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import msgspec
-import structlog
 
 from actorkit._util.clock import Randomness
 from actorkit.errors import ConfigurationError, DeclarationError, Overloaded
 from actorkit.ids import NodeId
+from actorkit.logs import get_logger
 from actorkit.remoting.connection import RemotingCounters
 from actorkit.remoting.events import Peer, PeerEvent
 from actorkit.remoting.handshake import PROTOCOL_VERSIONS, Local
@@ -36,7 +36,7 @@ __all__ = ["Remoting"]
 
 M = TypeVar("M", bound=msgspec.Struct)
 
-_log = structlog.get_logger("actorkit.remoting")
+_log = get_logger("actorkit.remoting")
 
 
 class Remoting:
@@ -84,7 +84,7 @@ class Remoting:
         """Decides whether a node that has the secret and advertises a given address may connect."""
         self._codec = Codec(settings.wire)
         self.receivers: dict[type[msgspec.Struct], Callable[[Peer, Any], None]] = {}
-        """The receiver of each type of message; ``register`` adds to it."""
+        """The receiver function for each message type. ``register`` adds to it."""
         self._peering = Peering(local, transport, self._codec, randomness, settings, self)
         self._subscribers: list[Callable[[PeerEvent], None]] = []
 
@@ -176,6 +176,6 @@ class Remoting:
         for changed in self._subscribers:
             try:
                 changed(event)
-            except Exception as error:  # noqa: BLE001 - the others are told too
+            except Exception as error:  # noqa: BLE001 - the other subscribers must get the event too
                 self.counters.receivers_failed += 1
                 _log.error("remoting.subscriber_failed", told=repr(event), exc_info=error)

@@ -1,4 +1,4 @@
-"""Route: what is known about one address, and what may be done about it, as a table of states.
+"""The state machine of one peer address: whether to dial it, wait, or send to it.
 
 ::
 
@@ -6,9 +6,9 @@
                     │    └─ yielded ─► YIELDING ─ expired ──►    │
       any ─ opened ─┴───► OPEN ─ broken soon after opening ──►   │
       IDLE ◄── broken later ──┘                                  │
-      IDLE ◄── expired (DIALING, where somebody wanted to send) ─┘
+      IDLE ◄── expired (then DIALING, if a send was attempted) ──┘
 
-While it is ``YIELDING``, the peer's own connection is on its way to us and ours has been refused in its favour.
+In ``YIELDING``, the peer has rejected this node's connection in favour of its own, which is expected to arrive.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ __all__ = ["Backoff", "Route", "RouteInput", "RouteState"]
 
 
 class Backoff:
-    """The waits between attempts to reach one peer: exponentially longer, and never in step with others.
+    """The waits between attempts to reach one peer. They grow exponentially, with jitter so that nodes do not
+    synchronize.
 
     The wait before attempt n + 1 is ``min(max, min * 2**n)``, less a random part of up to a half ("equal jitter";
     Brooker, "Exponential backoff and jitter", 2015).
@@ -33,24 +34,24 @@ class Backoff:
     __slots__ = ("_failures", "_max_s", "_min_s", "_uniform")
 
     def __init__(self, min_s: float, max_s: float, uniform: Callable[[], float]) -> None:
-        """``uniform`` draws from [0, 1)."""
+        """Start without failures. ``uniform`` returns a random number in [0, 1)."""
         self._min_s = min_s
         self._max_s = max_s
         self._uniform = uniform
         self._failures = 0
 
     def failed(self) -> float:
-        """One more failure: the seconds until the next attempt."""
+        """Count a failure, and return the seconds to wait before the next attempt."""
         self._failures += 1
         return backoff_s(self._failures, self._min_s, self._max_s) * (1.0 - self._uniform() / 2)
 
     def succeeded(self) -> None:
-        """Resets the count of failures."""
+        """Reset the count of failures."""
         self._failures = 0
 
 
 class RouteState(Enum):
-    """The state of the connection, and what is done to have one."""
+    """The states of the connection to one address. The module's docstring shows the transitions."""
 
     IDLE = "idle"
     DIALING = "dialing"
@@ -60,7 +61,7 @@ class RouteState(Enum):
 
 
 class RouteInput(Enum):
-    """The inputs of a route."""
+    """The events that change the state of a route."""
 
     DIAL = "dial"
     OPENED = "opened"
@@ -88,7 +89,7 @@ _NEXT: dict[tuple[RouteState, RouteInput], RouteState] = {
 
 
 class Route:
-    """One address."""
+    """The connection state, the send queue and the backoff for one peer address."""
 
     __slots__ = ("address", "backoff", "last_session", "send_queue", "state", "wanted")
 
@@ -102,15 +103,15 @@ class Route:
         )
         self.backoff = Backoff(settings.backoff_min_s, settings.backoff_max_s, uniform)
         self.wanted = False
-        """Somebody wanted to send while nothing was accepted."""
+        """True if a message was rejected during the backoff, so the address is dialed again when the wait ends."""
         self.last_session = b""
-        """The newest session that was open here."""
+        """The id of the most recent session with this address; empty if there has been none."""
 
     def step(self, event: RouteInput) -> None:
-        """Raises ``KeyError`` where that cannot happen in this state: a defect."""
+        """Move to the next state. Raises ``KeyError`` if the event cannot occur in this state, which is a bug."""
         self.state = _NEXT[self.state, event]
 
     @property
     def forgettable(self) -> bool:
-        """True if nothing would be lost with it but what is known of its past."""
+        """True if the route is idle and has no queued messages, so it can be dropped to make room for another."""
         return self.state is RouteState.IDLE and not self.send_queue

@@ -1,4 +1,4 @@
-"""Protection of a listening node: a secret worth the name or loopback only, and a limit on new connections."""
+"""Checks of secrets and addresses, and the limit on the rate of new connections, which protect a listening node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _HOSTS_MAX = 1_000
 
 
 def checked_secret(secret: str | bytes | None) -> bytes:
-    """The secret as bytes, empty for none. Raises ``ConfigurationError`` where it is too short to be one."""
+    """Return the secret as bytes, which are empty for ``None``. Raises ``ConfigurationError`` if it is too short."""
     if secret is None:
         return b""
     data = secret.encode() if isinstance(secret, str) else secret
@@ -26,7 +26,7 @@ def checked_secret(secret: str | bytes | None) -> bytes:
 
 
 def host_and_port(address: str) -> tuple[str, int]:
-    """Raises ``ConfigurationError`` for what is not ``host:port`` or ``[host]:port``."""
+    """Split ``host:port`` or ``[host]:port`` into its parts. Raises ``ConfigurationError`` for any other text."""
     host, colon, port = address.rpartition(":")
     host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 0xFFFF:
@@ -35,7 +35,7 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 def is_loopback(address: str) -> bool:
-    """True if only this machine can reach it. A name other than ``localhost`` is taken as not."""
+    """Return whether only this machine can reach the address. Of host names, only ``localhost`` counts."""
     host, _ = host_and_port(address)
     if host == "localhost":
         return True
@@ -46,14 +46,14 @@ def is_loopback(address: str) -> bool:
 
 
 def is_any_address(address: str) -> bool:
-    """True if it stands for all addresses of the machine: one can listen there, and nobody can connect."""
-    return host_and_port(address)[0] in ("0.0.0.0", "::", "*")  # noqa: S104 - told apart, not listened on
+    """Return whether the host is a wildcard such as ``0.0.0.0``, which a node can bind but no peer can dial."""
+    return host_and_port(address)[0] in ("0.0.0.0", "::", "*")  # noqa: S104 - only compared, never bound
 
 
 class Admission:
     """Limits the rate of new connections, with a token bucket (Turner, 1986) for each host.
 
-    Bounded in memory: hosts that were not heard of for longest are forgotten.
+    To bound its memory, it forgets the host whose last connection is the oldest.
     """
 
     def __init__(self, *, rate_per_s: float, burst: int) -> None:
@@ -62,7 +62,7 @@ class Admission:
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def admit(self, now_s: float, host: str) -> bool:
-        """True if one more connection from that host may be made now."""
+        """Take a token from the host's bucket, and return whether there was one."""
         tokens, then_s = self._buckets.pop(host, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - then_s) * self._rate_per_s)
         admitted = tokens >= 1.0

@@ -1,4 +1,8 @@
-"""Outbox: encoded messages that wait for one peer, within bounds."""
+"""The bounded queue of encoded messages that wait to be sent to one peer.
+
+Its limits are the settings ``outbox_max_messages`` and ``outbox_max_bytes``. Despite those names, the queue is in
+memory and has nothing to do with the journal's outbox.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ __all__ = ["SendQueue"]
 
 
 class SendQueue:
-    """First in, first out; but what is urgent goes before all else."""
+    """A first-in, first-out queue of encoded messages, in which urgent messages overtake the others."""
 
     __slots__ = ("_batch_max_bytes", "_max_bytes", "_max_messages", "_payloads", "_urgent", "size_bytes")
 
@@ -24,9 +28,9 @@ class SendQueue:
         return len(self._payloads) + len(self._urgent)
 
     def offer(self, payload: bytes, fill: float = 1.0, *, urgent: bool = False) -> bool:
-        """Takes it, unless more would wait then than ``fill`` times the bounds.
+        """Queue a message and return true, unless the queue would then exceed ``fill`` times its limits.
 
-        What is urgent is small: it has the bound on messages for itself, and none in bytes.
+        Urgent messages are small, so they have no limit in bytes, and they are counted separately from the others.
         """
         queue = self._urgent if urgent else self._payloads
         size_bytes = self.size_bytes + len(payload)
@@ -37,7 +41,7 @@ class SendQueue:
         return True
 
     def take_batch(self) -> list[bytes]:
-        """The next messages, as many as go in one frame; at least one where there is any."""
+        """Remove and return as many messages as fit in one frame: at least one, unless the queue is empty."""
         batch: list[bytes] = []
         if self.size_bytes <= self._batch_max_bytes:
             batch = [*self._urgent, *self._payloads]
@@ -52,7 +56,7 @@ class SendQueue:
         return batch
 
     def clear(self) -> int:
-        """Throws everything away; returns how many there were."""
+        """Discard all messages, and return their number."""
         count = len(self)
         self._payloads.clear()
         self._urgent.clear()
@@ -60,7 +64,7 @@ class SendQueue:
         return count
 
     def move_to(self, other: SendQueue) -> int:
-        """Hands everything over in order; returns how many found no room there."""
+        """Move all messages to another queue in order, and return the number that did not fit and were discarded."""
         lost = sum(not other.offer(payload, urgent=True) for payload in self._urgent)
         lost += sum(not other.offer(payload) for payload in self._payloads)
         self.clear()

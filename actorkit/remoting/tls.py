@@ -1,4 +1,4 @@
-"""TLS between nodes (a shell: Python's ssl reads files)."""
+"""The TLS configuration for connections between nodes."""
 
 from __future__ import annotations
 

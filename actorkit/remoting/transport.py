@@ -1,7 +1,7 @@
-"""Transport: what remoting needs of a network; implemented over WebSockets, and in simulation.
+"""The interface that remoting needs from a network. It is implemented with WebSockets, and by the simulator.
 
-A link carries whole frames in both directions, in the order in which they were sent and without a hole, until it is
-closed; it may stall for any time. All calls are made, and all callbacks come, on the loop; none of them blocks.
+A link carries whole frames in both directions, in order and without gaps, until it is closed. It may stall for any
+length of time. All methods and callbacks run on the event loop, and none of them blocks.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["Acceptor", "Link", "LinkHandler", "Transport"]
 
 
 class Link(Protocol):
-    """One connection."""
+    """A connection that carries frames between two nodes."""
 
     @property
     def source(self) -> str:

@@ -1,4 +1,4 @@
-"""WebSocketLink (a shell): one WebSocket as a link, whichever side began it."""
+"""Adapts an aiohttp WebSocket, of the client or the server side, to the ``Link`` protocol."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from actorkit.remoting.transport import LinkHandler
 __all__ = ["WebSocketLink"]
 
 _AT_ONCE_MAX_BYTES: Final = 32 << 10
-"""Half of what asyncio's transports buffer before they ask to wait."""
+"""The largest frame that is written without a task: half of what an asyncio transport buffers before it pauses."""
 
 
 class WebSocketLink:
-    """Implements ``Link``."""
+    """A ``Link`` over one WebSocket. It queues frames while the socket is busy."""
 
     def __init__(
         self,
@@ -30,10 +30,10 @@ class WebSocketLink:
         close_s: float,
         trusted: Callable[[], None],
     ) -> None:
-        """``websocket`` is aiohttp's, of either side, and ``socket`` the transport below it."""
+        """Wrap aiohttp's ``websocket``. ``socket`` is the asyncio transport below it."""
         self.source = source
         self.done: Callable[[WebSocketLink], None] = lambda link: None
-        """Called when nothing is left of it."""
+        """Called when the link has stopped reading, so that the transport can forget it."""
         self._websocket = websocket
         self._socket = socket
         self._buffer_bytes = buffer_bytes
@@ -52,11 +52,11 @@ class WebSocketLink:
         if self._over or self._closer is not None:
             return True
         if self._writer is None and len(frame) <= _AT_ONCE_MAX_BYTES and not self._socket.get_write_buffer_size():
-            # Without a task: with nothing buffered and a small frame there is nothing that aiohttp would wait for.
+            # No task is needed: aiohttp never suspends for a small frame when the buffer is empty.
             try:
                 self._websocket.send_bytes(frame).send(None)
             except (StopIteration, ConnectionError, RuntimeError):
-                # It is sent; or the connection is closing, and whoever reads will say so.
+                # Either the frame is sent, or the connection is closing, which ``run`` will report.
                 return True
             raise AssertionError("Sending a frame suspended although the transport's buffer was empty.")
         self._frames.append(frame)
@@ -64,7 +64,7 @@ class WebSocketLink:
         if self._writer is None:
             self._writer = self._loop.create_task(self._write())
         if self._frames_bytes > self._buffer_bytes:
-            # Until there is room again and that has been said: a heartbeat in between must not pass for it.
+            # Stays set until ``writable`` is called, so that a heartbeat sent meanwhile does not report room.
             self._waited_for = True
         return not self._waited_for
 
@@ -80,7 +80,7 @@ class WebSocketLink:
                     if self._handler is not None:
                         self._handler.writable()
         except (ConnectionError, RuntimeError):
-            # It is closing, as above.
+            # The connection is closing, which ``run`` will report.
             frames.clear()
         finally:
             self._writer = None
@@ -89,7 +89,7 @@ class WebSocketLink:
         self._trusted()
 
     async def run(self, handler: LinkHandler) -> None:
-        """Reads until it is over."""
+        """Pass received frames to ``handler`` until the WebSocket closes or breaks."""
         self._handler = handler
         receive = self._websocket.receive
         why = "it was closed by the other end"
@@ -136,13 +136,13 @@ class WebSocketLink:
                     await self._writer
                 await self._websocket.close()
         except (TimeoutError, ConnectionError, RuntimeError):
-            # Whoever does not take its last frames in time goes without them.
+            # A peer that does not accept the last frames in time loses them.
             pass
         finally:
             self._over = True
             self._socket.abort()
 
     async def closed(self) -> None:
-        """Waits until ``close`` has done what it does."""
+        """Wait until an orderly ``close`` has finished. Return at once if none has started."""
         if self._closer is not None:
             await asyncio.wait([self._closer])
