@@ -74,13 +74,9 @@ from actorkit.sharding.region import Region, declared_types
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
-from actorkit.workflow.end_watcher import EndWatcher
-from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.host import RunHost
-from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.listing import RunListing
 from actorkit.workflow.retention import Retention
-from actorkit.workflow.versions import Versions
 
 if TYPE_CHECKING:
     from actorkit.schedules.cron import SchedulePlan
@@ -294,7 +290,6 @@ class ActorSystem:
         `await system.retention.sweep()` does so at once, in the shards that this node serves. Just after the start it
         serves none, so first await `system.served()`.
         """
-        self._ends: EndWatcher
         self._following: Following
         self.clustering: Clustering
         """This node's membership and connections. For advanced use."""
@@ -450,26 +445,16 @@ class ActorSystem:
             system=self,
         )
         self.relay = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
-        remoting = self.clustering.remoting
-        listening = PartStreamer(region, self.store, remoting)
-        self._ends = EndWatcher(region, remoting, listening)
+        region.subscribe(served=self.relay.served, committed=self._decided, check_channel=self.relay.check_channel)
         self.runner = RunHost(
             region,
-            self.store,
-            self._ends,
-            listening,
-            clock=self._clock,
+            self.clustering.cluster,
+            self.clustering.remoting,
+            self._types_at_start(),
             settings=self.settings.workflows,
             overrides=self._overrides,
         )
-        versions = Versions(self.clustering.cluster, self._types_at_start())
-        region.provide(RunEnvironment(self.runner.live_run, versions.of_new_run, versions.has_old_owners))
-        region.subscribe(
-            served=self._served,
-            evicted=self.runner.evicted,
-            committed=self._decided,
-            check_channel=self.relay.check_channel,
-        )
+        region.subscribe(served=self._served)
         region.start()
         return region.services
 
@@ -482,18 +467,14 @@ class ActorSystem:
                 self.retention.add(declared)
 
     def _served(self, shard: Shard) -> None:
-        """Has courier, runner and inbox look for work that others have left in a shard that is now served here."""
-        self.relay.served(shard)
-        self.runner.served(shard)
+        """Have the inbox look for work in a shard that is now served here."""
         if self._inbox is not None:
             self._inbox.look()
 
     def _decided(self, append: Append, result: Appended) -> None:
-        """Passes a stored append on: its messages and reminders to the courier, its run to the runner."""
+        """Passes a stored append on to the relay, if it has messages or reminders."""
         if append.sends or append.reminders:
             self.relay.decided(append, result)
-        if append.run is not None:
-            self.runner.decided(append)
 
     def _start_inbox(self) -> None:
         """Takes in what other programs post, where the store lets them."""
@@ -653,7 +634,7 @@ class ActorSystem:
         """
         if not isinstance(cls, type):
             self._check_started()
-            return cls.reference(self._ends, id)
+            return cls.reference(self.runner.ends, id)
         entity_type = self._registered(cls)
         return EntityReference(self.region, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 

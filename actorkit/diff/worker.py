@@ -210,9 +210,9 @@ class _Worker:
         executions: list[FunctionExecution] = []
 
         def start(began: Began, cancelled: bool) -> FunctionExecution:
-            execution, body = prepare(workflow, PersistenceId.parse(stream), summary.rules, began, lambda: True)
+            execution, coroutine = prepare(workflow, PersistenceId.parse(stream), summary.rules, began, lambda: True)
             executions.append(execution)
-            execution.run(body, cancelled=cancelled)
+            execution.run(coroutine, cancelled=cancelled)
             return execution
 
         try:

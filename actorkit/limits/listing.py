@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from heapq import nsmallest
 from typing import Final
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.limits.entity import LimitEntity
@@ -22,7 +23,6 @@ from actorkit.workflow.stored_state import stored_state
 __all__ = ["ExpiredPermit", "KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
 
 _READS_AT_ONCE: Final = 32
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class PermitStatus(msgspec.Struct, frozen=True):
@@ -108,7 +108,7 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         run = await stored_state(store, RunEntity, ticket.run)
         expires_us = state.expiring.get(ticket.id) or state.expiry_us(ticket)
         why = run.why if run.phase == Phase.HELD else ""
-        return _status(ticket, run.phase, why, _time(expires_us) if expires_us else None)
+        return _status(ticket, run.phase, why, from_unix_us(expires_us) if expires_us else None)
 
     def chosen(tickets: Iterable[Ticket]) -> list[Ticket]:
         return [ticket for ticket in tickets if key in (None, ticket.key)]
@@ -125,7 +125,7 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
     keys = nsmallest(limit, used, key=lambda each: (-each.holding - each.waiting, each.key))
     waiters = [_status(ticket) for ticket in nsmallest(limit, waiting)]
     expiries = [
-        ExpiredPermit(ticket.run, ticket.key, _time(ticket.since_us), _time(at_us))
+        ExpiredPermit(ticket.run, ticket.key, from_unix_us(ticket.since_us), from_unix_us(at_us))
         for ticket, at_us in reversed(state.expiries)
         if key in (None, ticket.key)
     ]
@@ -145,8 +145,4 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
 
 
 def _status(ticket: Ticket, phase: str = "", why: str = "", expires: datetime | None = None) -> PermitStatus:
-    return PermitStatus(ticket.run, ticket.key, -ticket.rank, _time(ticket.since_us), phase, why, expires)
-
-
-def _time(at_us: int) -> datetime:
-    return _EPOCH + timedelta(microseconds=at_us)
+    return PermitStatus(ticket.run, ticket.key, -ticket.rank, from_unix_us(ticket.since_us), phase, why, expires)

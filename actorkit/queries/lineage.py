@@ -15,7 +15,6 @@ import msgspec
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
-from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.browsing import PendingRow, browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import decode_metadata
@@ -169,9 +168,7 @@ class _Reader:
     async def _named(self, id: str) -> Recorded | None:
         if "/" not in id:
             return None
-        # The newest event of a stream is never only in the archive.
-        with recent_events_only():
-            newest = await last_sequence(self._store, id)
+        newest = await last_sequence(self._store, id)
         if (record := await self._event(id)) is not None:
             if newest:
                 self._notes.append(f"{id} is also the name of an entity or run. Its newest event is {id}/{newest}.")

@@ -13,6 +13,7 @@ from typing import Any, Concatenate, Final, Literal, ParamSpec, TypeAlias, cast,
 
 import msgspec
 
+from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line
 from actorkit.serialization.encoding import check_size
@@ -29,7 +30,6 @@ _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
 _EXPRESSION_MAX_CHARS: Final = 1_000
 _ARGUMENTS_MAX_BYTES: Final = 250_000
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class _Default(str):
@@ -171,7 +171,7 @@ def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetim
     if interval := timedelta(seconds=interval_s(expression)):
         # Counted from 1970, so that neither a restart nor a change of the clocks moves a tick.
         while True:
-            yield (after := after + interval - (after - _EPOCH) % interval)
+            yield (after := after + interval - (after - UNIX_EPOCH) % interval)
     local = after.astimezone(tz)
     # If the clock is about to be set back, earlier readings come again.
     start = (local - (_utc(local, tz, fold=1) - _utc(local, tz, fold=0))).replace(tzinfo=None)

@@ -6,9 +6,10 @@ after the tick. So each tick starts one run, whichever nodes fail.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE
@@ -53,7 +54,6 @@ _RETRY_MIN, _RETRY_MAX = timedelta(seconds=5), timedelta(minutes=10)
 _DELETE_AFTER: Final = timedelta(hours=1)
 _SUSPENDED_MAX: Final = timedelta(days=7)
 _UNDECLARED: Final = "no running node declares this plan, so its ticks wait"
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Schedule(
@@ -159,7 +159,7 @@ class Schedule(
                 raise Rejected(str(error)) from error
             self._skip([tick for tick in self._waiting_ticks() if not is_tick(plan, tick)], "the plan has changed")
             self.emit(Planned(plan, None if state.paused else due))
-            self._go_on()
+            self._proceed()
 
     @command
     def tick(self) -> None:
@@ -167,7 +167,7 @@ class Schedule(
         # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
         current_decision().call.trace = NO_TRACE
         if self.state.plan is not None:
-            self._go_on()
+            self._proceed()
         elif not delete_if_possible(self):
             self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
@@ -185,7 +185,7 @@ class Schedule(
         """Internal: a run was still going after the time ``probe``."""
         plan = self.state.plan
         if plan is not None and plan.overlap == "skip" and run == self.state.last_run:
-            until = _EPOCH + timedelta(microseconds=probe)
+            until = from_unix_us(probe)
             self._skip([tick for tick in self._waiting_ticks() if tick <= until], f"{run} had not ended")
             checkpoint_if_due(self)
 
@@ -207,9 +207,9 @@ class Schedule(
             # A tick that came due under the old plan is not lost. It starts with the new arguments.
             self._collect_ticks()
             self.emit(Planned(plan, None if self.state.paused else due))
-            self._go_on()
+            self._proceed()
 
-    def _go_on(self) -> None:
+    def _proceed(self) -> None:
         if not self._awaits_declaration():
             self._collect_ticks()
             self._start_waiting()

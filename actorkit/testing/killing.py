@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from actorkit.persistence.actor import PersistentActor
-from actorkit.testing.bodies import bodies_watched
+from actorkit.testing.determinism import determinism_checked
 from actorkit.testing.lives import Acts, Lives, Part, Story
 from actorkit.testing.requests import expected_call
 from actorkit.testing.systems import logging_set_up
@@ -95,7 +95,7 @@ def killed_everywhere(
     )
     with logging_set_up():
         alive = Lives(story)
-        with bodies_watched():
+        with determinism_checked():
             alive.run()
         boundaries = tuple(alive.passed)
         killed: list[Acts] = []

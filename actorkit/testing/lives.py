@@ -173,7 +173,7 @@ class Lives:
             if await self._life:
                 return
             await asyncio.sleep(self._story.outage_s)
-            for dead in await self.journal.announce("", b""):
+            for dead in await self.journal.list_members():
                 await self.journal.depart(dead.member)
 
     def _lived(self, life: asyncio.Task[None]) -> None:

@@ -1,8 +1,8 @@
-"""Replaying (a shell): the body of a workflow is run again from its history, here and in other processes.
+"""Replays a workflow function from its history, in this process and in others, to check that it is deterministic.
 
-Whoever takes a run over tells its body again what it was told before, and the body has to come to the same steps. What
-it reads besides may differ, and so does the order of a set: strings have other hashes in each process. A history that
-is told as a whole passes each place where a run can be taken over.
+A node that takes a run over delivers the stored outcomes again, and the function must request the same steps. Anything
+else that the function reads may differ. So may the order of a set, because strings have other hashes in each process.
+Replaying the whole history passes every point at which a run can be taken over.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
-from actorkit.testing.bodies import bodies_watched, line_in_body, line_where_it_waits
+from actorkit.testing.determinism import determinism_checked, line_in_workflow, line_where_it_waits
 from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
@@ -48,7 +48,7 @@ _codec: Final = entity_type_of(RunEntity).codec
 
 
 class _Asked(msgspec.Struct, frozen=True):
-    """Something that the body has come to: a step, or its end."""
+    """A step that the workflow function has requested, or the function's end."""
 
     key: str
     digest: bytes
@@ -58,7 +58,7 @@ class _Asked(msgspec.Struct, frozen=True):
 
 
 class _Place(msgspec.Struct, frozen=True):
-    """The steps that the body asks for after one outcome."""
+    """The steps that the workflow function requests after one outcome."""
 
     after: str
     """The outcome; empty at the beginning."""
@@ -111,7 +111,7 @@ def replayed_everywhere(
     __tracebackhide__ = True
     call = expected_call(start, 'to(transfer, "t-17").start("ann", "bob", 30)')
     lives = Lives(Story(start=call, before=before, meanwhile=meanwhile, entities=entities, dependencies=dependencies))
-    with logging_set_up(), bodies_watched():
+    with logging_set_up(), determinism_checked():
         lives.run()
     run, workflow = str(call.pid), lives.workflow
     events = [(event.type, event.version, event.payload) for event in lives.history]
@@ -144,7 +144,7 @@ def _shown(place: _Place, other: _Place) -> str:
 
 
 class _Traced(FunctionExecution):
-    """Knows what the body has asked for, and where."""
+    """An execution that records the source line at which the workflow function requests each step."""
 
     def __init__(self, run: str, now_us: int) -> None:
         super().__init__(run, now_us)
@@ -153,14 +153,14 @@ class _Traced(FunctionExecution):
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
         step = super().begin_step(name, digest, work, reply)
         # Calls that are given to gather are begun by tasks of their own.
-        self._lines[step.key] = line_in_body(sys._getframe(1)) or self._main_line()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+        self._lines[step.key] = line_in_workflow(sys._getframe(1)) or self._main_line()  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
         return step
 
     def _main_line(self) -> str:
         return "" if self._main is None else line_where_it_waits(self._main)
 
     def place(self, after: str) -> _Place:
-        """The body's present place: the steps that it asks for, and its end if it has ended."""
+        """Return the steps that the workflow function has just requested, and its end if it has ended."""
         asked = [_Asked(step.key, step.digest, _text(step), self._lines[step.key]) for step in self.asked()]
         ending = self.ending
         if isinstance(ending, Returned):
@@ -178,9 +178,11 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
     places: list[_Place] = []
     for began, outcomes in _histories(events):
         execution = _Traced(run, began.now_us)
-        body = workflow.body(Run(execution, PersistenceId.parse(run).id, began.version, began.seed), began.arguments)
+        coroutine = workflow.body(
+            Run(execution, PersistenceId.parse(run).id, began.version, began.seed), began.arguments
+        )
         never_began = bool(outcomes) and outcomes[0].is_cancel and not outcomes[0].number
-        execution.run(body, cancelled=never_began)
+        execution.run(coroutine, cancelled=never_began)
         places.append(execution.place(""))
         for outcome in outcomes[never_began:]:
             after = f"{outcome.name}#{outcome.number}"
@@ -250,7 +252,7 @@ def _elsewhere(
 
 
 def replay_as_asked() -> None:
-    """Runs in the other process: reads its job, and writes the places that the body comes to."""
+    """In the other process, read the job from stdin and write the steps that the replay requests."""
     task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=_ReplayJob)
     with redirect_stdout(sys.stderr):
         workflow = attrgetter(task.name)(_module(task))

@@ -11,10 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast, overload
 
-import structlog
-
 from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.logs import get_logger
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.threads import StepThreads
 
@@ -31,7 +30,7 @@ __all__ = [
 
 T = TypeVar("T")
 
-_log = structlog.get_logger("actorkit.workflow")
+_log = get_logger("actorkit.workflow")
 
 
 class Dependency(Generic[T]):

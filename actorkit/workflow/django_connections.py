@@ -7,13 +7,13 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, TypeVar
 
-import structlog
+from actorkit.logs import get_logger
 
 __all__ = ["call_with_django", "recover_django"]
 
 T = TypeVar("T")
 
-_log = structlog.get_logger("actorkit.workflow")
+_log = get_logger("actorkit.workflow")
 
 
 def call_with_django(function: Callable[[], T]) -> T:

@@ -12,11 +12,12 @@ cancellation is pending.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Protocol, Self, cast
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import Rejected, RunCancelled, RunTerminated
 from actorkit.ids import PersistenceId
 from actorkit.journal.identity import journal_id
@@ -31,7 +32,7 @@ from actorkit.persistence.features import UsesFeature
 from actorkit.persistence.housekeeping import delete_if_possible
 from actorkit.workflow.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.causes import encode_cause
-from actorkit.workflow.environment import RunEnvironment, RunRow
+from actorkit.workflow.environment import LiveRun, RunEnvironment, RunRow
 from actorkit.workflow.events import (
     PIECE_BYTES,
     Began,
@@ -84,26 +85,6 @@ _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
 """A run that begins anew more often keeps its earlier histories for up to a sixteenth longer than ``keep``."""
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class LiveRun(Protocol):
-    """A run in this node's memory. It is ahead of its history."""
-
-    is_live: bool
-    """False during its replay, and after its last save."""
-    last_phase: str
-    """``DONE`` or ``REFUSED`` once the function and its compensations have ended; empty until then."""
-
-    def receive_signal(self, signal: PendingSignal) -> None:
-        """Takes a signal that is not durable yet."""
-        ...
-
-    def activity(self) -> Activity: ...
-
-    def compensations(self) -> dict[str, str]:
-        """The names of the pending compensations, by step, oldest first."""
-        ...
 
 
 class RunEntity(
@@ -384,7 +365,7 @@ class RunEntity(
         elif is_waiting and any(map(self._is_awaited, state.signals)):
             phase = Phase.RUNNING
         if progress.wake_us:
-            self.remind("go on", self.resume(), at=_EPOCH_UTC + timedelta(microseconds=to.wake_us))
+            self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
         for child in progress.children:
             # Sent with this decision, so the wake-up cannot arrive before the run rests.
             self._send(child, RunEntity.watch, self._entity.stream)
@@ -465,12 +446,12 @@ class RunEntity(
         )
 
     def _begin(self, beginning: Beginning, cause: bytes | None = None, *, first_digest: bytes = b"") -> None:
-        cause = encode_cause(current_decision().caused()) if cause is None else cause
-        entity, state = entity_of(self), self.state
+        decision, entity, state = current_decision(), entity_of(self), self.state
+        cause = encode_cause(decision.caused()) if cause is None else cause
         services, is_first = entity.services, not state.phase
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
         if version > 1:
-            version = services.provided(RunEnvironment).run_version(self.workflow.name, self.workflow.version, version)
+            version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
         sent_digest = digest if version < beginning.version else b""
         removals = self._removals if is_first else state.removals
         if not is_first:
@@ -481,13 +462,11 @@ class RunEntity(
         else:
             seed = first_seed(journal_id(services.store), entity.stream, removals)
         parent = self._prepare_retention()
-        uses_retention = any(each.feature for each in current_decision().attachments) or services.features.was_used(
-            "retention"
-        )
+        uses_retention = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         salted = uses_retention if removals is None else removals > 0
-        at, now_us = self.version + 1, current_decision().time_us
+        at, now_us = self.version + 1, decision.time_us
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
-        if scope and services.provided(RunEnvironment).has_old_owners():
+        if scope and self._environment.has_old_owners():
             scope = ""
         start = version, arguments, first_digest or digest, seed, at, now_us
         self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope))
@@ -559,8 +538,11 @@ class RunEntity(
         return coordinator if coordinator is not None and coordinator.is_live else None
 
     def _coordinator(self) -> LiveRun | None:
-        entity = entity_of(self)
-        return cast("LiveRun | None", entity.services.provided(RunEnvironment).live_run(entity.stream))
+        return self._environment.live_run(self._entity.stream)
+
+    @property
+    def _environment(self) -> RunEnvironment:
+        return entity_of(self).services.provided(RunEnvironment)
 
     def _check_exists(self) -> None:
         if not self.state.phase:

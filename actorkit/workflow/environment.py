@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -12,11 +12,13 @@ from actorkit.journal.protocols import Append, RunNote, Store
 from actorkit.journal.removed_ids import removal_counts
 from actorkit.logs import get_logger
 from actorkit.persistence.attachments import Attachment
+from actorkit.workflow.events import PendingSignal
+from actorkit.workflow.messages import Activity
 
-__all__ = ["RunEnvironment", "RunRow"]
+__all__ = ["LiveRun", "RunEnvironment", "RunRow"]
 
 _NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
-_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement IdPageStore."
+_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
 _log = get_logger("actorkit.persistence")
 
 
@@ -29,11 +31,30 @@ class RunRow(Attachment, frozen=True):
         return replace(append, run=self.note)
 
 
+class LiveRun(Protocol):
+    """A run in this node's memory. It is ahead of its history."""
+
+    is_live: bool
+    """False during its replay, and after its last save."""
+    last_phase: str
+    """``DONE`` or ``REFUSED`` once the function and its compensations have ended; empty until then."""
+
+    def receive_signal(self, signal: PendingSignal) -> None:
+        """Takes a signal that is not durable yet."""
+        ...
+
+    def activity(self) -> Activity: ...
+
+    def compensations(self) -> dict[str, str]:
+        """The names of the pending compensations, by step, oldest first."""
+        ...
+
+
 @dataclass(slots=True)
 class RunEnvironment:
     """The services that the entities of runs need from their node. The node gives it to ``Region.provide``."""
 
-    live_run: Callable[[str], object]
+    live_run: Callable[[str], LiveRun | None]
     """Returns the execution of the run with this stream, or ``None`` if the run is not being executed here."""
     run_version: Callable[[str, int, int], int]
     """Returns the version for a new run, given the workflow's name, its version here and the caller's version."""

@@ -8,24 +8,26 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from functools import partial
 from typing import Any, Final
 
 import structlog
 
-from actorkit._util.clock import Clock
 from actorkit._util.stalls import stall_watch
+from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Append, NewEvent, Store
-from actorkit.persistence.declaration import entity_type_of
+from actorkit.journal.protocols import Append, Appended, NewEvent
+from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
 from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.events import Began, Ended, Rewound, Superseded
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.part_streamer import PartStreamer
@@ -35,6 +37,7 @@ from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.state import Phase
 from actorkit.workflow.threads import StepThreads
+from actorkit.workflow.versions import Versions
 
 __all__ = ["RunHost"]
 
@@ -54,19 +57,22 @@ class RunHost:
     def __init__(
         self,
         region: Region,
-        store: Store,
-        ends: EndWatcher,
-        streamer: PartStreamer,
+        cluster: Cluster,
+        remoting: Remoting,
+        types: Iterable[EntityType],
         *,
-        clock: Clock,
         settings: WorkflowSettings,
         overrides: dict[Dependency[Any], object],
     ) -> None:
+        """Build the parts that runs share, and subscribe to the events of ``region``.
+
+        ``types`` are the entity types that the node knows at its start. The cluster learns their workflows' versions.
+        """
         self.region = region
-        self.store = store
-        self.ends = ends
-        self.streamer = streamer
-        streamer.source = self
+        self._store = store = region.services.store
+        self._streamer = PartStreamer(region, store, remoting, self._tail)
+        self.ends = EndWatcher(region, remoting, self._streamer)
+        """The target of references to runs. It waits for their results and reads their parts."""
         self.begun = 0
         """The number of drives that there have been."""
         self.settings = settings
@@ -77,8 +83,8 @@ class RunHost:
             loop=self.loop,
             region=region,
             store=store,
-            ends=ends,
-            clock=clock,
+            ends=self.ends,
+            clock=region.services.clock,
             settings=settings,
             slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
             dependencies=Dependencies(overrides, threads, settings.open_timeout_s),
@@ -86,12 +92,11 @@ class RunHost:
             grace=Grace(self.loop, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),
             begin_function=lambda _, call: call.begin(),
-            begin_task=self.begin_task,
-            execute_later=self.execute_later,
+            begin_task=self._begin_task,
+            execute_later=self._execute_later,
             set_idle=self._set_idle,
-            left=self.left,
+            left=self._left,
         )
-        region.subscribe(may_hand_off=self.services.grace.is_over)
         self._coordinators: dict[str, RunCoordinator] = {}
         self._idle: set[str] = set()
         """The runs in memory that only wait for other runs."""
@@ -105,10 +110,18 @@ class RunHost:
         self._is_polling = False
         """True while ``_poll`` is scheduled: as long as any run is under way here."""
         self._closed = False
+        versions = Versions(cluster, types)
+        region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners))
+        region.subscribe(
+            served=self._served,
+            evicted=self.evicted,
+            committed=self._committed,
+            may_hand_off=self.services.grace.is_over,
+        )
 
     def start(self) -> None:
         """Starts activating the runs of this node's shards."""
-        self.begin_task(self._execute_active_runs())
+        self._begin_task(self._execute_active_runs())
 
     def _poll(self) -> None:
         grace = self.services.grace
@@ -145,7 +158,7 @@ class RunHost:
         await threads.drain(0)
         threads.close()
 
-    def begin_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _begin_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self.loop.create_task(work, name="actorkit.workflow")
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
@@ -167,11 +180,11 @@ class RunHost:
 
     # ------------------------------------------------------------------------------------------------ what is to go on
 
-    def served(self, shard: Shard) -> None:
+    def _served(self, shard: Shard) -> None:
         """Looks for unfinished runs in a shard that this node has acquired."""
         for coordinator in list(self._coordinators.values()):
             if coordinator.shard is shard:
-                # The epoch was raised: of what was stored in doubt, ``decided`` is never told.
+                # The epoch was raised: of what was stored in doubt, ``_committed`` is never told.
                 coordinator.verify_history()
         self._look_for_runs(shard)
 
@@ -186,10 +199,11 @@ class RunHost:
                 coordinator.start_over()
         self.services.grace.call_off(shard.number)
 
-    def decided(self, append: Append) -> None:
+    def _committed(self, append: Append, _: Appended) -> None:
         """Acts on what a run's history has stored: its end, a signal, or a wake-up."""
         note, stream = append.run, append.stream
-        assert note is not None
+        if note is None:
+            return
         if self._stalls is not None:
             self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
         self._waiting.pop(stream, None)
@@ -205,14 +219,14 @@ class RunHost:
         if (event := events.get(Ended.event_name)) is not None:
             ending: Ended = _decoded(event)
             self.ends.ended(stream, ending.result, ending.rejection, is_replaced=Began.event_name in events)
-            self.streamer.changed(stream)
+            self._streamer.changed(stream)
             if ending.terminated and coordinator is not None:
                 coordinator.close()
                 return
         if coordinator is None:
             if note.phase == Phase.RUNNING:
                 event = events.get(Began.event_name)
-                self.execute(stream, _decoded(event) if event is not None and append.expected == 0 else None)
+                self._execute(stream, _decoded(event) if event is not None and append.expected == 0 else None)
         elif Rewound.event_name in events:
             coordinator.start_over()
         else:
@@ -227,7 +241,7 @@ class RunHost:
                 self.region.memory.remove(entity)
         self._waiting[stream] = None
 
-    def execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
+    def _execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
         """Continues a run unless it is active; from ``began`` if nothing else has happened yet."""
         if self._closed or stream in self._coordinators:
             return
@@ -235,7 +249,7 @@ class RunHost:
         if not shard.direct:
             if shard.epoch:
                 # It is being handed off, which may yet come to nothing, or its epoch is raised.
-                self.execute_later(stream, AGAIN_S, signals_after)
+                self._execute_later(stream, AGAIN_S, signals_after)
             return
         if self._is_full:
             # It stands in the journal as active, where it is found when there is room.
@@ -248,23 +262,23 @@ class RunHost:
             _log.error("workflow.unknown", run=stream, why=str(error))
             return
         self.begun += 1
-        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self.streamer.changed, stream))
+        channels = Channels(f"{shard.tenure}.{self.begun}", partial(self._streamer.changed, stream))
         coordinator = self._coordinators[stream] = RunCoordinator(self.services, pid, shard, workflow, channels)
         if not self._is_polling:
             self._is_polling = True
             self.loop.call_later(_POLL_S, self._poll)
         coordinator.begin(began, signals_after)
 
-    def execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
+    def _execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
         """Replays a run from the journal, after a short delay."""
-        self.loop.call_later(after_s, self.execute, stream, None, signals_after)
+        self.loop.call_later(after_s, self._execute, stream, None, signals_after)
 
-    def tail(self, stream: str, channel: str) -> Tail | None:
+    def _tail(self, stream: str, channel: str) -> Tail | None:
         """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
         coordinator = self._coordinators.get(stream)
         return None if coordinator is None else coordinator.channels.tails.get(channel)
 
-    def left(self, stream: str) -> None:
+    def _left(self, stream: str) -> None:
         """Frees the slot of a run that is no longer active here."""
         self._coordinators.pop(stream, None)
         self._idle.discard(stream)
@@ -293,14 +307,14 @@ class RunHost:
             while True:
                 await self._wait_for_room()
                 try:
-                    streams = await self.store.active_runs(shards, after=after, limit=_PAGE)
+                    streams = await self._store.active_runs(shards, after=after, limit=_PAGE)
                 except JournalError as error:
                     _log.warning("workflow.nothing_read", why=str(error))
                     await asyncio.sleep(AGAIN_S)
                     continue
                 for stream in streams:
                     await self._wait_for_room()
-                    self.execute(stream)
+                    self._execute(stream)
                 if len(streams) < _PAGE:
                     break
                 after = streams[-1]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator, Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from typing import Annotated, Final
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.journal.protocols import RunEntry, RunStore
 from actorkit.workflow.state import Phase
 
@@ -16,8 +17,6 @@ __all__ = ["PHASES", "ListedRun", "RunListing", "RunPage"]
 
 PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.DONE, Phase.REFUSED, Phase.STUCK)
 _PAGE_MAX: Final = 1_000
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class ListedRun(msgspec.Struct, frozen=True):
@@ -76,7 +75,7 @@ class RunListing:
         self._workflow = workflow
         self._phases: list[str] = [each for each in PHASES if each in wanted]
         self._step = step
-        self._until_us = None if started_before is None else (started_before - _EPOCH_UTC) // _MICROSECOND - 1
+        self._until_us = None if started_before is None else to_unix_us(started_before) - 1
 
     async def __aiter__(self) -> AsyncIterator[ListedRun]:
         after = None
@@ -138,5 +137,5 @@ def _encode(entry: RunEntry) -> str:
 
 def _listed(entry: RunEntry) -> ListedRun:
     workflow, _, id = entry.stream.partition("/")
-    started_at, changed_at = (_EPOCH_UTC + time_us * _MICROSECOND for time_us in (entry.begun_us, entry.changed_us))
+    started_at, changed_at = from_unix_us(entry.begun_us), from_unix_us(entry.changed_us)
     return ListedRun(workflow, id, entry.phase, entry.step, entry.tries, entry.why, started_at, changed_at)

@@ -11,9 +11,9 @@ id is reused, any part may have been replaced; the life's *era* shows that.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -64,23 +64,18 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     """The number of stored parts, which only a rewind can change; -1: unknown."""
 
 
-class ActiveRuns(Protocol):
-    """The runs that this node is executing."""
-
-    def tail(self, stream: str, channel: str) -> Tail | None:
-        """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
-        ...
-
-
 class PartStreamer:
     """Reads the parts of runs, and serves them to other nodes."""
 
-    def __init__(self, region: Region, journal: Journal, remoting: Remoting) -> None:
+    def __init__(
+        self, region: Region, journal: Journal, remoting: Remoting, tail: Callable[[str, str], Tail | None]
+    ) -> None:
+        """``tail(stream, channel)`` returns the unstored parts of a run that executes on this node, if it has any."""
         self._region = region
         self.journal = journal
         self._remoting = remoting
         self._loop = asyncio.get_running_loop()
-        self.source: ActiveRuns
+        self._tail = tail
         self._number = 0
         self._pending: dict[int, asyncio.Future[PartsReply]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], str]] = {}
@@ -223,7 +218,7 @@ class PartStreamer:
         published = summary.channels.get(channel, (0, 0))[0] if channel else summary.published
         cuts = [cut for cut in summary.cuts if cut.channel == channel]
         has_ended = bool(summary.began_at) and summary.is_over
-        tail = None if has_ended else self.source.tail(stream, channel)
+        tail = None if has_ended else self._tail(stream, channel)
         era = _era(self.journal, summary.removals)
         revision, offset = _revision(cuts, tail, era) if summary.began_at else _NO_RUN, request.offset
         if summary.began_at and _is_of_another_era(request.revision, era):

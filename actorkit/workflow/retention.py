@@ -20,8 +20,9 @@ import structlog
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.listing import scan_streams
+from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Feature
-from actorkit.journal.removal import PendingOrigin, Removal, RemovalStore, removal_store
+from actorkit.journal.removal import PendingOrigin, Removal
 from actorkit.journal.removed_ids import count_removals
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
@@ -65,7 +66,7 @@ class Retention:
     def add(self, entity_type: EntityType) -> None:
         """Starts to sweep the entities of this type."""
         keep: timedelta | None = entity_type.cls.__keep__
-        removing = removal_store(self._services.store)
+        removing = parts_of(self._services.store).removals
         if removing is None or entity_type.name in self._types or self._is_closed:
             return
         self._types.add(entity_type.name)
@@ -98,9 +99,7 @@ class _Sweeper(ABC):
     _first_s = _postponed_s = _INTERVAL_MAX_S
     _interval_s = _LEFTOVERS_INTERVAL_S
 
-    def __init__(
-        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType
-    ) -> None:
+    def __init__(self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType) -> None:
         self._region = region
         self._services = services
         self._removing = removing
@@ -188,7 +187,7 @@ class _HistorySweeper(_Sweeper):
     """Removes the runs and the histories that are older than the type's ``__keep__``."""
 
     def __init__(
-        self, region: Region, services: EntityServices, removing: RemovalStore, entity_type: EntityType, keep: timedelta
+        self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, keep: timedelta
     ) -> None:
         super().__init__(region, services, removing, entity_type)
         self._has_runs = issubclass(entity_type.cls, RunEntity)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import partial
 from hashlib import blake2b
 from random import Random
@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn, ParamSpec, Protocol, TypeVar, cast, ove
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import Addressed, EntityReference
@@ -35,7 +36,6 @@ S = TypeVar("S")
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SHORT: Final = Repr()
 _SHORT.maxstring = _SHORT.maxother = 100
 _shown: Final = _SHORT.repr
@@ -78,7 +78,7 @@ class Run:
     def now(self) -> datetime:
         """The time of the run's latest recorded outcome, in UTC. It is the same on replay."""
         self._execution.look_at_clock()
-        return _EPOCH_UTC + timedelta(microseconds=self._execution.loop.now_us)
+        return from_unix_us(self._execution.loop.now_us)
 
     @property
     def random(self) -> Random:

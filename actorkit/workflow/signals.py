@@ -7,12 +7,12 @@ when it was accepted, and a timer from the time when it was due.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.workflow.deterministic_loop import NEVER_US
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.execution import FunctionExecution
@@ -25,7 +25,6 @@ __all__ = ["Signals", "waiting_for"]
 _SHOWN_MAX: Final = 20
 _WAKE_US: Final = 100_000
 """The time that a timer may take to wake a run. A signal that is accepted meanwhile still finds the run waiting."""
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Signals:
@@ -106,7 +105,7 @@ def waiting_for(execution: FunctionExecution, children: Iterable[str]) -> tuple[
         shown[_SHOWN_MAX:] = ["and more"]
     timer_us = execution.loop.next_timer_us
     if timer_us is not None and timer_us < NEVER_US:
-        shown.append(f"timer at {_EPOCH_UTC + timedelta(microseconds=timer_us):%Y-%m-%dT%H:%M:%SZ}")
+        shown.append(f"timer at {from_unix_us(timer_us):%Y-%m-%dT%H:%M:%SZ}")
     elif timer_us is not None and not shown:
         shown.append("a timer that never fires")
     return tuple(shown)

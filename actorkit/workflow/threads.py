@@ -10,9 +10,8 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
 
-import structlog
-
 from actorkit._util.bare_loop import BareLoop
+from actorkit.logs import get_logger
 from actorkit.workflow.django_connections import call_with_django
 from actorkit.workflow.scope import publisher
 
@@ -20,7 +19,7 @@ __all__ = ["StepThreads", "in_thread", "step_threads"]
 
 T = TypeVar("T")
 
-_log = structlog.get_logger("actorkit.workflow")
+_log = get_logger("actorkit.workflow")
 
 _CHECK_LOOP_S: Final = 0.5
 """How often a thread that waits for the event loop checks that the loop still runs."""

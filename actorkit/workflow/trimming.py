@@ -10,9 +10,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalCorrupt
+from actorkit.journal.parts import Removals
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import Removal, RemovalStore, gaps_of
+from actorkit.journal.removal import Removal, gaps_of
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
@@ -39,7 +40,7 @@ class _Run(NamedTuple):
 class Trimmer:
     """Serves one sweep, and remembers the states of the runs that it has looked at."""
 
-    def __init__(self, store: Store, removing: RemovalStore, settings: PersistenceSettings, now_us: int) -> None:
+    def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
         self._store = store
         self._removing = removing
         self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)

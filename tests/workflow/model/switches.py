@@ -139,7 +139,7 @@ SWITCHES = [
     Switch(
         "result after replace is that of the old run",
         Scenario(program(Step(undo="step"), Wait()), (Replace(3, program(Step())),)),
-        edited(RunHost.decided, "is_replaced=Began.event_name in events", "is_replaced=False"),
+        edited(RunHost._committed, "is_replaced=Began.event_name in events", "is_replaced=False"),
     ),
     Switch(
         "a CancelledError from a library leaves the step hanging",

@@ -1,4 +1,4 @@
-"""Bodies: what the body of a workflow does besides its steps, and must not: another time it may come out otherwise."""
+"""Finds the lines of a workflow function that are not deterministic, such as those that read a clock or a file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
 from actorkit.workflow.deterministic_loop import DeterministicLoop, function_loop
 
-__all__ = ["bodies_watched", "line_in_body", "line_where_it_waits"]
+__all__ = ["determinism_checked", "line_in_workflow", "line_where_it_waits"]
 
 _INSTEAD: Final = {
     Reach.CLOCK: "use run.now",
@@ -29,13 +29,15 @@ _DURABLE_LIBRARIES: Final = ("pydantic_ai", "pydantic_graph")
 
 
 @contextmanager
-def bodies_watched() -> Generator[None]:
-    """Raises ``AssertionError`` at the end, if a body has looked at a clock, at randomness, at a file or any such thing
-    by itself: it names each line."""
+def determinism_checked() -> Generator[None]:
+    """Raise ``AssertionError`` at the end of the block if a workflow function used a clock, randomness or other input.
+
+    The error names each such line. Steps may do all of this.
+    """
     found: dict[str, str] = {}
 
     def reached(what: str, reach: Reach, caller: FrameType) -> None:
-        if function_loop() is not None and (line := line_in_body(caller)) and not _is_in_durable_library(caller):
+        if function_loop() is not None and (line := line_in_workflow(caller)) and not _is_in_durable_library(caller):
             found.setdefault(line, f"{what}: {_INSTEAD.get(reach, _OTHERWISE)}")
 
     with guarded(reached):
@@ -47,8 +49,8 @@ def bodies_watched() -> Generator[None]:
         )
 
 
-def line_in_body(frame: FrameType | None) -> str:
-    """The user's innermost line in the body that runs, as ``path:line``; empty: it runs none."""
+def line_in_workflow(frame: FrameType | None) -> str:
+    """Return the user's innermost line in the running workflow function as ``path:line``, or an empty string."""
     while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if _is_users(frame):
             return _line(frame)
@@ -57,7 +59,7 @@ def line_in_body(frame: FrameType | None) -> str:
 
 
 def line_where_it_waits(task: asyncio.Task[Any]) -> str:
-    """The user's innermost line in a task that waits; empty: it has ended."""
+    """Return the user's innermost line in a waiting task, or an empty string if the task has ended."""
     line = ""
     coroutine: Any = task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
