@@ -111,7 +111,7 @@ class _Tracer:
         if settles is None and call.fence is None:
             # Most calls end here, so this path is kept short.
             is_reminder = is_late = False
-            if not (trace.is_sampled if trace.trace_parent else call.handler.kind == "command" and self._takes_root()):
+            if not (trace.is_sampled if trace.trace_parent else call.handler.kind.writes and self._takes_root()):
                 return None
         else:
             is_reminder = settles is not None and settles.name is not None
@@ -121,14 +121,14 @@ class _Tracer:
             if not self._is_wanted(trace, is_late=is_late, may_be_root=not is_save):
                 return None
         attributes = {"actorkit.entity": decision.entity.stream, "actorkit.command_id": call.command_id}
-        kind, attributes["actorkit.kind"] = SpanKind.SERVER, call.handler.kind
+        kind, attributes["actorkit.kind"] = SpanKind.SERVER, call.handler.kind.name
         if settles is not None:
             kind, attributes["actorkit.kind"] = SpanKind.CONSUMER, "reminder" if is_reminder else "message"
             attributes["actorkit.sender"] = settles.sender
         span = self._start(f"{call.pid.type}.{call.handler.name}", kind, trace, attributes, is_late=is_late)
-        decision.onward = _within(trace, span.get_span_context())
+        decision.span_trace = _within(trace, span.get_span_context())
         if not trace.trace_parent:
-            call.trace = decision.onward
+            call.trace = decision.span_trace
         return _CommandSpan(self._tracer, span) if span.is_recording() else None
 
     def enter_workflow(self, trace: Trace, is_replaying: Callable[[], bool]) -> None:

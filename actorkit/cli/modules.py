@@ -12,9 +12,9 @@ from types import ModuleType
 from typing import Final
 
 from actorkit._util.importing import OutsideProject, import_from_project
+from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.journal.protocols import StoredForms
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_schemas import modules_of
 from actorkit.sharding.region import declared_types
@@ -58,8 +58,8 @@ def import_entity_class(type: str, forms: StoredForms) -> EntityType | str:
 
     The module is imported only if it lies under the current directory.
     """
-    if type in BUILT_IN:
-        return built_in_type(type)
+    if type in BUILT_IN_TYPES:
+        return BUILT_IN_TYPES[type]
     why = "the entity class is defined in a script. Move the class to an importable module"
     for module in modules_of(type, forms):
         try:

@@ -1,15 +1,7 @@
-"""Opening (a shell): how entities come into memory, and how what was not answered is settled.
+"""Activation: recover an entity's state from the journal, and let it handle the calls that have waited.
 
-A new activation reads its entity's journal, once. Where there was one before it, which has ended because an append
-failed or a handler did, that is also how its unanswered calls are settled:
-
-1. appends under way are awaited; if the fate of one is in doubt, the shard's epoch is raised, which kills what may
-   still arrive;
-2. the state is recovered from the journal;
-3. everything that has seen nothing but what is stored is true, and leaves; the rest is handled again, in its order,
-   before the calls that came later (``gate.settle``).
-
-Streams are mostly short, and entities mostly come in crowds: then one read opens many.
+Most streams are short, and entities are often activated in bursts, so one read serves many of them. An entity with a
+long stream is recovered alone, and so is the successor of a failed activation (``reconciliation.py``).
 """
 
 from __future__ import annotations
@@ -17,31 +9,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import (
-    AppendUncertain,
     CallError,
     EventError,
     JournalCorrupt,
     JournalError,
     JournalFailed,
-    JournalUnavailable,
-    OutcomeUnknown,
     RecoveryFailed,
     Unavailable,
 )
 from actorkit.journal.archive.loading import NeedsArchive, database_only
 from actorkit.journal.protocols import StreamStart
-from actorkit.journal.removed_ids import removal_counts
-from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.messages import DELIVERY
-from actorkit.persistence.output_gate import Answer, settle
+from actorkit.persistence.reconciliation import Reconciled, abandon, make_final, reconcile, take_over
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshots import event_digest
@@ -57,163 +43,116 @@ _FOLDED_AT_ONCE: Final = 50
 _ATTEMPTS: Final = 12
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
-_NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
-_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement IdPageStore."
 
 
 class Activator:
-    """Opens entities, which wait with their calls meanwhile."""
+    """Activates entities. Their calls wait meanwhile."""
 
     def __init__(
-        self, services: EntityServices, *, opened: Callable[[Entity], None], unreadable: Callable[[Entity], None]
+        self, services: EntityServices, *, activated: Callable[[Entity], None], unreadable: Callable[[Entity], None]
     ) -> None:
-        """Tells of each entity that it is ``opened``, or ``unreadable``: then its callers have been told so."""
+        """Each activation ends with a call of ``activated``, or of ``unreadable`` after its calls have been failed."""
         self._services = services
-        self._opened = opened
+        self._activated = activated
         self._unreadable = unreadable
         self._recoveries = asyncio.Semaphore(services.settings.recoveries_max)
         self._archive_recoveries = asyncio.Semaphore(services.settings.recoveries_max)
         """Recoveries that read the archive queue apart, so that a slow archive holds up no other entity."""
-        self._warned_of_random_keys = False
 
-    async def open_many(self, entities: Sequence[Entity]) -> None:
-        """Opens entities that come into memory. Returns when those with short streams are open; others go on alone."""
-        services = self._services
+    async def activate_many(self, entities: Sequence[Entity]) -> None:
+        """Activate the entities that have short streams, with one read. Start a task for each of the others."""
         try:
-            starts = await services.store.read_starts([each.stream for each in entities], limit=_SHORT_EVENTS)
+            starts = await self._services.store.read_starts([each.stream for each in entities], limit=_SHORT_EVENTS)
         except JournalError:
-            # Each finds out by itself what is wrong, and tries again.
+            # Each entity retries on its own, and reports its own error.
             starts = [StreamStart(None, keyed=True)] * len(entities)
-        absent: dict[Entity, Recovery] = {}
+        preloads: dict[object, dict[Entity, Recovery]] = {}
         for number, (entity, start) in enumerate(zip(entities, starts, strict=True), 1):
             if number % _FOLDED_AT_ONCE == 0:
                 await asyncio.sleep(0)
             if entity.ended:
                 continue
             if start.events is None or start.events.more:
-                services.begin_task(self.open(entity), "actorkit.opening")
+                self.activate_alone(entity)
                 continue
             recovery = Recovery(entity.entity_type.new_state())
             try:
                 recovery.fold(entity.entity_type, entity.stream, start.events)
             except (EventError, JournalCorrupt):
                 # A later checkpoint may make the faulty events needless.
-                services.begin_task(self.open(entity), "actorkit.opening")
+                self.activate_alone(entity)
                 continue
             entity.has_keys = start.keyed
-            if entity.entity_type.cls.__is_absent__ is not None and self._may_be_removed(entity, recovery):
-                absent[entity] = recovery
+            if entity.actor.__needs_preload__(recovery.state):
+                preloads.setdefault(entity.actor.__preload__.__func__, {})[entity] = recovery
             else:
-                self._begin(entity, recovery, [], [])
-        if absent:
-            await self._open_absent(absent)
+                self._start(entity, recovery)
+        for group in preloads.values():
+            await self._preload_and_start(group)
 
-    def _may_be_removed(self, entity: Entity, recovery: Recovery) -> bool:
-        """True for a run that has not begun, if retention may have removed an earlier one of its id."""
-        cls = entity.entity_type.cls
-        has_retention = cls.__keep__ is not None or self._services.features.was_used("retention")
-        return has_retention and cls.__is_absent__ is not None and cls.__is_absent__(recovery.state)
-
-    async def _open_absent(self, absent: dict[Entity, Recovery]) -> None:
+    async def _preload_and_start(self, group: dict[Entity, Recovery]) -> None:
+        """Run the ``__preload__`` that these entities share, and start them."""
         try:
-            await self._read_removals(list(absent))
+            if actors := [entity.actor for entity in group if not entity.ended]:
+                await actors[0].__preload__(actors)
         except JournalError:
-            for entity in absent:
-                self._services.begin_task(self.open(entity), "actorkit.opening")
+            for entity in group:
+                self.activate_alone(entity)
         else:
-            for entity, recovery in absent.items():
+            for entity, recovery in group.items():
                 if not entity.ended:
-                    self._begin(entity, recovery, [], [])
+                    self._start(entity, recovery)
 
-    async def _read_removals(self, entities: Sequence[Entity]) -> None:
-        counts = await removal_counts(self._services.store, [each.stream for each in entities])
-        if counts is None and not self._warned_of_random_keys:
-            self._warned_of_random_keys = True
-            _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
-        for number, entity in enumerate(entities):
-            entity.removals = None if counts is None else counts[number]
+    def activate_alone(self, entity: Entity) -> None:
+        """Start a task that recovers one entity, and reconciles the answers of its predecessor if it has one."""
+        self._services.begin_task(self._activate(entity), "actorkit.opening")
 
-    async def open(self, entity: Entity) -> None:
-        """Opens one entity from all that its journal has, and settles what its predecessor has left."""
-        old = entity.predecessor
+    async def _activate(self, entity: Entity) -> None:
+        old, reconciled = entity.predecessor, None
         try:
             if old is not None:
-                await self._make_final(entity, old)
-                await self._turn_on_features(old)
+                await make_final(entity, old.gate)
             if entity.ended:
-                # Everything of the shard has left memory, and its calls are routed anew.
+                # The shard was lost, and its calls have been routed again.
                 return
             recovery = await self._recover_in_turn(entity)
-            answers, again = ([], []) if old is None else await self._settle(entity, old, recovery)
+            if old is not None:
+                reconciled = await reconcile(entity, old, recovery.sequence)
+                if entity.failed_in_a_row:
+                    await _back_off(entity.failed_in_a_row)
         except (JournalError, EventError) as error:
             if not entity.ended:
                 self._give_up(entity, error)
         else:
             if not entity.ended:
-                self._begin(entity, recovery, answers, again)
+                self._start(entity, recovery, reconciled)
 
-    def _begin(self, entity: Entity, recovery: Recovery, answers: list[Answer], again: list[Call[Any]]) -> None:
+    def _start(self, entity: Entity, recovery: Recovery, reconciled: Reconciled | None = None) -> None:
+        """Give the entity its state, and let it handle calls."""
         services = self._services
         services.counters.recoveries += 1
         services.counters.events_replayed += recovery.events_read
         entity.predecessor = None
-        self._opened(entity)
-        entity.begin(recovery, answers, again)
+        self._activated(entity)
+        entity.restore(recovery)
+        # A call to an id without events must not make that id appear in views.
+        if recovery.sequence and entity.entity_type.published:
+            self._publish(entity, is_deleted=recovery.is_deleted)
+        if reconciled is not None:
+            take_over(entity, reconciled)
+        entity.handle_waiting()
 
-    # ------------------------------------------------------------------------------------------------------ settling
-
-    async def _make_final(self, entity: Entity, old: Entity) -> None:
-        """Waits until nothing can be stored any more of what was under way, or the entity has ended."""
-        self._services.counters.settlements += 1
-        if old.under_way and not old.doubt:
-            landed = asyncio.Event()
-            old.landed = landed.set
-            await landed.wait()
-        if old.doubt and not entity.ended:
-            epochs = (answer.append.epoch for answer in old.answers or () if answer.append is not None)
-            entity.shard.raise_epoch(max(epochs, default=entity.shard.epoch))
-            await _valid_lease(entity)
-
-    async def _turn_on_features(self, old: Entity) -> None:
-        """Lets the journal use what a held-back decision needs. Only a deletion fails without it."""
-        for answer in old.answers or ():
-            if answer.feature is not None:
-                try:
-                    refusal = await self._services.features.turn_on(answer.feature)
-                except (JournalUnavailable, AppendUncertain):
-                    # The call is handled again, after a pause, and asks again.
-                    continue
-                if answer.feature == "deletion":
-                    answer.refused = refusal
-
-    async def _settle(self, entity: Entity, old: Entity, recovery: Recovery) -> tuple[list[Answer], list[Call[Any]]]:
-        """The answers that hold, and the calls that are to be handled again."""
-        # A process may stand still before it has read, and find what the next owner has stored since: then no sequence
-        # says what of ours is there.
-        await _valid_lease(entity)
-        if entity.ended:
-            return [], []
-        answers, calls = settle(old.answers or (), recovery.sequence)
-        # Of messages that came together, some may have been handled: which ones the journal knows.
-        again = [call for call in calls if call.queue_again(executed_perhaps=call.handler is DELIVERY)]
-        for answer in answers:
-            if not answer.durable:
-                answer.durable = await self._is_stored(entity, answer)
-        # What fails again and again is not tried without end at full speed.
-        has_failed = bool(again) or any(not answer.durable and (answer.lost or old.doubt) for answer in answers)
-        entity.fruitless = old.fruitless + 1 if has_failed and recovery.sequence == old.opened_at else 0
-        if entity.fruitless:
-            await _back_off(entity.fruitless)
-        return answers, again
-
-    async def _is_stored(self, entity: Entity, answer: Answer) -> bool:
-        """True if the outcome of a keyed command without events is stored. One of a message need not be looked up: it
-        can be stored again only while the message is there."""
-        append = answer.append
-        if append is None or append.key is None:
-            return False
-        record = await self._services.store.find_key(entity.stream, append.key, since_us=0)
-        return record is not None and record.epoch == append.epoch and record.metadata == append.metadata
+    def _publish(self, entity: Entity, *, is_deleted: bool) -> None:
+        """Publish the values of the recovered state. An earlier activation may have ended before it could."""
+        services, pid = self._services, entity.pid
+        for name, view in entity.entity_type.published.items():
+            try:
+                value = None if is_deleted else view.shown(entity.actor)
+            except Exception as error:  # noqa: BLE001 - a failing published method must not block the entity
+                services.counters.effects_failed += 1
+                _log.error("entity.not_published", entity=entity.stream, view=name, exc_info=error)
+            else:
+                services.views.publish(entity.shard.number, pid.type, name, pid.id, entity.sequence, value)
 
     def _give_up(self, entity: Entity, error: JournalError | EventError) -> None:
         """Gives up opening an entity, and tells each caller what is known."""
@@ -228,14 +167,8 @@ class Activator:
         broken.__cause__ = error.__cause__ if isinstance(error, EventError) else error
         services.counters.recovery_failures += 1
         _log.error("entity.recovery_failed", entity=entity.stream, why=str(error))
-        old = entity.predecessor
-        for answer in (old.answers if old is not None else None) or ():
-            if answer.durable and answer.append is not None:
-                entity.let_out(answer)
-            elif answer.call.progress == "running":
-                answer.call.fail(OutcomeUnknown(pid, f"the commit was not acknowledged, and then {broken}"))
-            else:
-                answer.call.fail(broken)
+        if entity.predecessor is not None:
+            abandon(entity.predecessor.gate, broken)
         for call in entity.waiting or ():
             call.fail(broken)
         self._unreadable(entity)
@@ -257,8 +190,8 @@ class Activator:
             try:
                 with nullcontext() if from_archive else database_only():
                     recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
-                if self._may_be_removed(entity, recovery):
-                    await self._read_removals([entity])
+                if not entity.ended and entity.actor.__needs_preload__(recovery.state):
+                    await entity.actor.__preload__([entity.actor])
                 break
             except JournalFailed as error:
                 services.fatal(error)
@@ -298,11 +231,3 @@ class Activator:
 
 async def _back_off(failures: int) -> None:
     await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
-
-
-async def _valid_lease(entity: Entity) -> None:
-    """Returns once the lease of the entity's shard has been valid, or the entity has ended."""
-    if not entity.ended and not entity.shard.lease_is_valid():
-        told = asyncio.Event()
-        entity.shard.wait_for_lease(told.set)
-        await told.wait()

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import NewEvent, Reminder, Sending, StreamOrigin
+from actorkit.journal.protocols import NewEvent, Reminder, Sending
 from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.context import EntityContext
 from actorkit.persistence.decision import Decider, Decision
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted
+from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 
 __all__ = ["PersistentActor"]
 
@@ -68,8 +70,6 @@ class PersistentActor(Generic[S, E]):
     """The age of a checkpoint or deletion at which the records before it are removed."""
     __keeps_deletion__: ClassVar[bool] = False
     """True if retention never removes the last deletion, because the outside has seen the entity's versions."""
-    __is_absent__: ClassVar[Callable[[Any], bool] | None] = None
-    """For runs: true of a state in which a run may begin. The activation then reads ``Entity.removals``."""
     __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
     """For built-in entities: converts a command's name and JSON from the inbox into its arguments, or returns ``None``
     if the JSON has the command's own parameters."""
@@ -137,12 +137,12 @@ class PersistentActor(Generic[S, E]):
         return self._entity.pid.id
 
     @property
-    def context(self) -> Decision:
+    def context(self) -> EntityContext:
         """The time, new ids, the logger and the caller's idempotency key for the current call.
 
         Take time and ids from here, so that the handler is deterministic.
         """
-        return self.__deciding()
+        return EntityContext(self.__deciding())
 
     def __deciding(self, does: str = "") -> Decision:
         """The decision in progress; where the handler ``does`` something, that of a command."""
@@ -152,10 +152,10 @@ class PersistentActor(Generic[S, E]):
                 f"No handler of {self._entity.pid} is running here. Only a handler can use emit, send, remind and "
                 "context; a task or thread that it started cannot."
             )
-        if does and (decision.over or decision.call.handler.kind != "command"):
+        if does and (decision.has_returned or not decision.call.handler.kind.writes):
             where, what = (
                 decision.call.handler.signature.where,
-                "has already returned" if decision.over else "is not a command",
+                "has already returned" if decision.has_returned else "is not a command",
             )
             raise RuntimeError(f"{where} {what}. Only a running command {does}.")
         return decision
@@ -203,7 +203,7 @@ class PersistentActor(Generic[S, E]):
                     )
             except Exception as error:
                 # Whatever the handler makes of it, the state may be half changed.
-                decision.ending = decision.failure(error)
+                decision.error = decision.failure(error)
                 raise
             entity.sequence += 1
 
@@ -288,7 +288,7 @@ class PersistentActor(Generic[S, E]):
         if isinstance(at, datetime):
             if at.tzinfo is None:
                 raise ValueError(f"The time of the reminder {name!r} has no time zone. Pass an aware datetime.")
-            after = at - decision.now
+            after = at - from_unix_us(decision.time_us)
         if not isinstance(after, timedelta):
             raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
         # What is due already is due now, which is later than any that has come due before: a reminder is known by its
@@ -332,7 +332,7 @@ class PersistentActor(Generic[S, E]):
         decision.reminders.clear()
         entity.entity_type.appliers[Deleted](entity.state, None)
         entity.sequence += 1
-        decision.stream_origin, decision.feature = StreamOrigin(entity.sequence, deletes=True), "deletion"
+        decision.attach(StartsStream(entity.sequence, deletes=True))
 
     def __checkpoint__(self) -> bool:
         """For built-in entities: appends the whole state as an event, so that ``__keep__`` can remove earlier ones.
@@ -350,9 +350,20 @@ class PersistentActor(Generic[S, E]):
         self.__count(decision, payload)
         decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))
         entity.sequence += 1
-        decision.stream_origin = StreamOrigin(entity.sequence, deletes=decision.feature == "deletion")
-        decision.feature = decision.feature or "retention"
+        decision.attach(StartsStream(entity.sequence, deletes=DELETED in decision.events))
         return True
+
+    def __needs_preload__(self, state: S) -> bool:
+        """For built-in entities: return True if ``__preload__`` must run before this recovered state gets calls."""
+        return False
+
+    @classmethod
+    async def __preload__(cls, actors: Sequence[Self]) -> None:
+        """For built-in entities: read from the journal what the handlers need, since they cannot wait for it.
+
+        The actors were activated together, and may be of several classes that inherit this method. After a
+        ``JournalError`` their activation is retried.
+        """
 
     def __count(self, decision: Decision, stored: bytes) -> None:
         decision.size_bytes += len(stored) + _RECORD_BYTES
@@ -366,7 +377,7 @@ class PersistentActor(Generic[S, E]):
                 f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
                 "Split the work into several commands."
             )
-            decision.ending, decision.is_too_large = decision.failure(error), True
+            decision.error, decision.is_too_large = decision.failure(error), True
             raise error
 
     def __itself__(self) -> EntityReference:

@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, Type
 
 import msgspec
 
+from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
+from actorkit.persistence.kinds import Kind
 from actorkit.serialization.signatures import Signature
 
 if TYPE_CHECKING:
@@ -23,15 +25,13 @@ if TYPE_CHECKING:
 
     from actorkit._util.deadlines import Bucket
 
-__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Kind", "Progress", "RemoteCaller"]
+__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Progress", "RemoteCaller"]
 
 R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
 
-# No enums: each call looks at these a dozen times, and in Python 3.11 a member of one costs three function calls.
-Kind: TypeAlias = Literal["command", "query"]
-"""The kind of a handler: a command may emit events, a query only reads."""
+# Not an enum: each call reads this a dozen times, and in Python 3.11 an enum's member costs three function calls.
 Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
 """The progress of a call.
 
@@ -153,8 +153,8 @@ class Call(Coroutine[Any, Any, R]):
         """``None`` for a call that was made on this node."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
-            if handler.kind == "query":
-                raise TypeError(f"{self!r} is a query, and an entity cannot wait for its reply. {_SHARE}")
+            if not handler.kind.is_sendable:
+                raise TypeError(f"{self!r} is a {handler.kind.name}, and an entity cannot wait for its reply. {_SHARE}")
             here.decision.made.append(self)
 
     def __bool__(self) -> bool:
@@ -203,7 +203,7 @@ class Call(Coroutine[Any, Any, R]):
 
     def __repr__(self) -> str:
         shown = ", ".join(map(repr, self.args))
-        return f"<{self.handler.kind} {self.handler.name}({shown}) of {self.pid}>"
+        return f"<{self.handler.kind.name} {self.handler.name}({shown}) of {self.pid}>"
 
     # ---------------------------------------------------------------------------------------------------- what it asks
 
@@ -263,13 +263,13 @@ class Call(Coroutine[Any, Any, R]):
             self.progress = "ended"
             return False
         self.progress = "queued"
-        if executed_perhaps and self.handler.kind == "command":
+        if executed_perhaps and self.handler.kind.writes:
             self.attempt += 1
         return True
 
     def expire(self, why: str = "its deadline has passed") -> None:
         """Ends the wait: with ``Unavailable`` where the call surely had no effect, else with ``OutcomeUnknown``."""
-        if self.progress == "queued" or self.handler.kind == "query":
+        if self.progress == "queued" or not self.handler.kind.writes:
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
         elif not self.future.done():
             self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
@@ -289,3 +289,10 @@ def _after_others(future: asyncio.Future[R]) -> Generator[None, None, R]:
 def _awaited_before(name: str) -> Generator[Any, Any, Any]:
     raise RuntimeError(f"This call of {name} was already awaited. Call the method again to make a new call.")
     yield
+
+
+if not TYPE_CHECKING:
+    _USE_A_REFERENCE = "call the handler on a reference from ActorSystem.get()"
+    __getattr__ = deprecated_names(
+        __name__, {"Message": DeprecatedName("actorkit._compat.system:Message", "0.2.0", _USE_A_REFERENCE)}
+    )

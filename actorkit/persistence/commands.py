@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, P
 from actorkit.call_context import capture
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call, CallTarget, Handler, Kind
+from actorkit.persistence.calls import Call, CallTarget, Handler
 from actorkit.persistence.deprecated_declarations import as_plain_handler
+from actorkit.persistence.kinds import COMMAND, QUERY, Kind
 
 if TYPE_CHECKING:
     import asyncio
@@ -68,8 +69,10 @@ class Method(Generic[P, R]):
             ValueError: An option is out of range.
         """
         handler = self._handler
-        if idempotency_key is not None and handler.kind == "query":
-            raise TypeError(f"{handler.signature.where} is a query, so it takes no idempotency key. Remove the key.")
+        if idempotency_key is not None and not handler.kind.takes_key:
+            raise TypeError(
+                f"{handler.signature.where} is a {handler.kind.name}, so it takes no idempotency key. Remove the key."
+            )
         if idempotency_key is not None and not isinstance(idempotency_key, str):
             raise TypeError(
                 f"An idempotency key must be a str, not {type(idempotency_key).__name__}. Convert it with str()."
@@ -107,7 +110,7 @@ class Method(Generic[P, R]):
         return self._target.begin(call)
 
     def __repr__(self) -> str:
-        return f"<{self._handler.kind} {self._handler.name} of {self._pid}>"
+        return f"<{self._handler.kind.name} {self._handler.name} of {self._pid}>"
 
 
 class HandlerDeclaration(Generic[A, P, R]):
@@ -116,19 +119,19 @@ class HandlerDeclaration(Generic[A, P, R]):
     def __init__(self, kind: Kind, function: Callable[..., Any], *, name: str | None = None) -> None:
         if name is not None and not (isinstance(name, str) and name.isidentifier()):
             raise DeclarationError(
-                f"@{kind}(name={name!r}) is invalid. A stored name must be spelled like a method's name."
+                f"@{kind.name}(name={name!r}) is invalid. A stored name must be spelled like a method's name."
             )
         if not inspect.isfunction(function):
-            raise DeclarationError(f"@{kind} cannot decorate {function!r}. Apply it once, to a plain method.")
+            raise DeclarationError(f"@{kind.name} cannot decorate {function!r}. Apply it once, to a plain method.")
         if inspect.iscoroutinefunction(function):
-            function = as_plain_handler(kind, function)
+            function = as_plain_handler(kind.name, function)
         elif inspect.isasyncgenfunction(function):
             raise DeclarationError(
-                f"The {kind} {function.__qualname__} is async, but an entity cannot await. Make it a plain def. To "
-                "call another entity, use self.send(self.get(Wallet, 'ann').deposit(5)). If you need the reply, use a "
-                "@workflow."
+                f"The {kind.name} {function.__qualname__} is async, but an entity cannot await. Make it a plain def. "
+                "To call another entity, use self.send(self.get(Wallet, 'ann').deposit(5)). If you need the reply, use "
+                "a @workflow."
             )
-        self.kind: Kind = kind
+        self.kind = kind
         self.function = function
         self.stored_name = name or function.__name__
         self.__doc__ = function.__doc__
@@ -137,8 +140,8 @@ class HandlerDeclaration(Generic[A, P, R]):
     def __set_name__(self, owner: type, name: str) -> None:
         if name != self.function.__name__:
             raise DeclarationError(
-                f"{owner.__name__}.{name} is an alias of a {self.kind} with another name. Define it as a method of its "
-                "own."
+                f"{owner.__name__}.{name} is an alias of a {self.kind.name} with another name. Define it as a method "
+                "of its own."
             )
 
     @overload
@@ -175,7 +178,7 @@ def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     Raises:
         DeclarationError: The method is `async`, or its signature cannot be serialized.
     """
-    declare = partial(HandlerDeclaration[Any, ..., Any], "command", name=name)
+    declare = partial(HandlerDeclaration[Any, ..., Any], COMMAND, name=name)
     return declare if function is _OMITTED else declare(function)
 
 
@@ -198,7 +201,7 @@ def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
     Raises:
         DeclarationError: The method is `async`, or its signature cannot be serialized.
     """
-    declare = partial(HandlerDeclaration[Any, ..., Any], "query", name=name)
+    declare = partial(HandlerDeclaration[Any, ..., Any], QUERY, name=name)
     return declare if function is _OMITTED else declare(function)
 
 

@@ -1,32 +1,28 @@
-"""Deciding: one call is handled, from its arguments to its answer, by a plain function that cannot wait.
+"""A decision collects everything that one handler produces: events, messages, reminders, and a reply or an error.
 
-A ``Decision`` is what the handler knows as ``self.context``, and what gathers what it decides: events, messages to
-others, reminders. They are stored together or not at all. Nothing else runs on this thread meanwhile, so the current
-decision is known by thread, and what a handler leaves behind (a task, another thread) finds none.
+These are stored together or not at all. A handler cannot await, so nothing else runs on its thread meanwhile. The
+current decision is therefore a thread-local value, and a task or a thread that the handler starts finds none.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Sequence
 from traceback import format_tb
-from types import MappingProxyType
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
 from actorkit import logs
 from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected
 from actorkit.ids import Origin, PersistenceId, Trace, event_link
-from actorkit.journal.protocols import Feature, NewEvent, Reminder, RunNote, Sending, Settlement, StreamOrigin
+from actorkit.journal.protocols import Feature, NewEvent, Reminder, Sending, Settlement
+from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.serialization.encoding import check_size
 
-__all__ = ["Decider", "Decision", "without_frames"]
-
-_EPOCH_UTC: Final = datetime(1970, 1, 1, tzinfo=UTC)
+__all__ = ["Decider", "Decision", "current_decision", "without_frames"]
 
 
 class Decider(Protocol):
@@ -67,67 +63,33 @@ class Decision(msgspec.Struct, eq=False):
     reminders: dict[str, Reminder] = {}
     size_bytes: int = 0
     """The size of the events, messages and reminders so far."""
-    note: RunNote | None = None
-    """The new row in the table of runs, where the entity is a run of a workflow."""
+    attachments: Sequence[Attachment] = ()
     made: list[Call[Any]] = []
     """Calls that the handler has made: each must come to be used."""
     reply: Any = None
     encoded: bytes = b""
     """The reply as it is stored, and travels; empty where a query has a plain one."""
-    ending: CallError | None = None
+    error: CallError | None = None
     """The error that the call ends with, if not with its reply."""
-    over: bool = False
+    has_returned: bool = False
     effects: Sequence[Callable[[], None]] = ()
     """Messages to plain actors (deprecated), which leave with the reply."""
-    stream_origin: StreamOrigin | None = None
-    """The last deletion or checkpoint among the events."""
-    feature: Feature | None = None
-    """The feature that the journal must use before the decision is stored."""
     nested_context: dict[str, str] | None = None
     """The context inside an ``actorkit.context`` block of the handler."""
-    onward: Trace | None = None
+    span_trace: Trace | None = None
     """The call's trace with the command's own span as the parent, if it has a span."""
     is_too_large: bool = False
     """True if the command has failed for its size. Getting there may have used up the lease and the deadline."""
 
-    # ---------------------------------------------------------------------------------- what handlers use as `context`
-
-    @property
-    def now_us(self) -> int:
-        """The time of this call and its events, in microseconds since 1970 UTC. It never decreases within an entity."""
-        return self.time_us
-
-    @property
-    def now(self) -> datetime:
-        """``now_us`` as an aware datetime in UTC."""
-        return _EPOCH_UTC + timedelta(microseconds=self.time_us)
-
-    def new_id(self) -> str:
-        """Returns a new unique id of 32 lowercase hexadecimal digits."""
-        return self.entity.new_id()
-
-    @property
-    def idempotency_key(self) -> str | None:
-        """The key that the caller gave, if any."""
-        return self.call.key
-
-    @property
-    def metadata(self) -> Mapping[str, str]:
-        """The values that the caller attached with ``actorkit.context``; read-only."""
-        return MappingProxyType(self.context_values())
-
-    @property
-    def log(self) -> Any:
-        """A structlog logger. Every line written during a handler carries the entity, the command and the trace."""
-        return logs.logger()
+    def attach(self, attachment: Attachment) -> None:
+        """Commit an attachment with this decision, in place of an earlier one of its class."""
+        self.attachments = (*(each for each in self.attachments if type(each) is not type(attachment)), attachment)
 
     def log_fields(self) -> dict[str, str]:
         """Returns the fields of every line that is written in this decision."""
         trace = self.call.trace
         trace_id = trace.trace_parent or trace.correlation
         return {"entity": self.entity.stream, "command": self.call.command_id, "trace": trace_id}
-
-    # --------------------------------------------------------------------------------------------------------- running
 
     @property
     def has_decided(self) -> bool:
@@ -139,7 +101,7 @@ class Decision(msgspec.Struct, eq=False):
 
     def caused(self) -> Trace:
         """Returns the trace of a message, a reminder or a run that this command causes."""
-        trace, cause = self.onward or self.call.trace, self.call.command_id
+        trace, cause = self.span_trace or self.call.trace, self.call.command_id
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
         origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))
@@ -151,8 +113,10 @@ class Decision(msgspec.Struct, eq=False):
             raise TypeError(
                 f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."
             )
-        if call.handler.kind != "command":
-            raise TypeError(f"{call!r} is a query, and its reply would be discarded. Send commands only.")
+        if not call.handler.kind.is_sendable:
+            raise TypeError(
+                f"{call!r} is a {call.handler.kind.name}, and its reply would be discarded. Send commands only."
+            )
         if call.key is not None or call.deadline_s is not None:
             raise ValueError(
                 f"{call!r} takes no idempotency key and no deadline, because a message is always delivered and takes "
@@ -166,7 +130,7 @@ class Decision(msgspec.Struct, eq=False):
         return target, encode_stored_call(stored)
 
     def run(self, actor: Any) -> None:
-        """Runs the handler; ``reply`` or ``ending`` is then what its caller gets."""
+        """Runs the handler; ``reply`` or ``error`` is then what its caller gets."""
         call = self.call
         try:
             reply = call.handler.invoke(actor, *call.args)
@@ -176,41 +140,48 @@ class Decision(msgspec.Struct, eq=False):
                         f"{made!r} was created but never sent, so it would do nothing. Pass it to self.send(...) or "
                         "self.remind(...). Put code that handlers share in a plain method."
                     )
-            if self.ending is None:
+            if self.error is None:
                 # Its caller gets what it would get at another node, or if the command came again.
                 encoding = call.handler.signature.reply
-                if call.handler.kind == "command":
+                if call.handler.kind.writes:
                     self.encoded, self.reply = encoding.store(reply, "the reply")
                 else:
                     self.encoded, self.reply = encoding.keep(reply, "the reply")
-        except (Rejected, Overloaded) as refusal:
+        except (Rejected, Overloaded) as rejection:
             # Where it was raised is nobody's business, and would keep all that the handler had at hand.
-            refusal.__traceback__ = refusal.__context__ = refusal.__cause__ = None
-            self.ending = self.ending or self._as_sent(refusal)
+            rejection.__traceback__ = rejection.__context__ = rejection.__cause__ = None
+            self.error = self.error or self._as_sent(rejection)
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001 - whatever a handler raises ends its call
-            self.ending = self.ending or self.failure(error)
+            self.error = self.error or self.failure(error)
         finally:
-            self.over = True
+            self.has_returned = True
 
-    def _as_sent(self, refusal: Rejected | Overloaded) -> CallError | None:
-        """The refusal as its caller gets it, wherever that is."""
-        if isinstance(refusal, Overloaded):
-            return refusal
+    def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
+        """The rejection as its caller gets it, wherever that is."""
+        if isinstance(rejection, Overloaded):
+            return rejection
         try:
-            stored = encode_rejection(b"", refusal)
+            stored = encode_rejection(b"", rejection)
             check_size("the rejection", stored)
             return decode_outcome(stored).rejection()
         except Exception as error:  # noqa: BLE001 - what cannot be encoded is the handler's failure
             return self.failure(error)
 
     def failure(self, error: BaseException) -> HandlerFailed:
-        """Returns the error that the caller gets for an exception that is no refusal."""
+        """Returns the error that the caller gets for an exception that is no rejection."""
         why = f"{self.call.handler.name} failed ({type(error).__name__}: {error}), and its changes were discarded"
         failure = HandlerFailed(self.entity.stream, why)
         failure.__cause__ = error
         return failure
+
+
+def current_decision() -> Decision:
+    """Return the decision of the running handler. Built-in entities use it where ``self.context`` is not enough."""
+    decision = logs.here.decision
+    assert isinstance(decision, Decision)
+    return decision
 
 
 def without_frames(error: BaseException | None) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Mapping, Sequence
+from copy import copy
 from functools import cached_property
 from operator import length_hint
 from typing import Any, Final, Union, get_args, get_origin
@@ -20,7 +21,7 @@ from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
-from actorkit.persistence.stream_starts import STREAM_START_NAMES, Deleted, EntityCodec, stream_start_appliers
+from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES, Deleted, EntityCodec, stream_start_appliers
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.schemas import Schema, encode_schema, schema_of
 from actorkit.serialization.signatures import Signature
@@ -54,8 +55,15 @@ class EntityType:
         events = tuple(event for event in events if event is not Deleted)
         self.events = frozenset(events)
         self._check_state(cls, state, events)
-        self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
-        self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
+        # A subclass reuses the analysis of its inherited types, which can take 30 ms. Each workflow is such a subclass.
+        parent: EntityType | None = getattr(cls.__base__, "entity_type", None)
+        self.state_encoding: Encoding
+        self.codec: EntityCodec
+        if parent is not None and (parent.state, parent.events) == (state, self.events):
+            self.state_encoding, self.codec = parent.state_encoding, parent.codec
+        else:
+            self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
+            self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies each event, the built-in ones included."""
         self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
@@ -68,7 +76,11 @@ class EntityType:
         for method in dir(cls):
             member = getattr(cls, method, None)
             if isinstance(member, HandlerDeclaration):
-                signature = Signature(cls.__qualname__, member.function, namespace)
+                if parent is not None and getattr(parent.cls, method, None) is member:
+                    signature = copy(parent.handlers[method].signature)
+                    signature.where, signature.earlier_arguments = f"{cls.__qualname__}.{method}", None
+                else:
+                    signature = Signature(cls.__qualname__, member.function, namespace)
                 # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
                 signature.name = member.stored_name
                 invoke = signature.taking_copies(member.function)
@@ -76,7 +88,7 @@ class EntityType:
                 if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
                     raise DeclarationError(
                         f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}. Give one "
-                        f"of them another name, as in @{member.kind}(name='{handler.name}_v2')."
+                        f"of them another name, as in @{member.kind.name}(name='{handler.name}_v2')."
                     )
             elif isinstance(member, Published):
                 member.declare(cls, namespace)
@@ -126,8 +138,12 @@ class EntityType:
         return [
             (name, encode_schema(schema_of(handler.signature.as_record())))
             for name, handler in sorted(self.by_stored_name.items())
-            if handler.kind == "command"
+            if handler.kind.is_sendable
         ]
+
+    def published_values(self, actor: Any, last_event: NewEvent) -> list[tuple[str, Any]]:
+        """Return the name and the value of each ``@published`` method. After a deletion, every value is ``None``."""
+        return [(name, None if last_event is DELETED else view.shown(actor)) for name, view in self.published.items()]
 
     def new_state(self) -> Any:
         return self.state()

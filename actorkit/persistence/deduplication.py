@@ -1,148 +1,111 @@
-"""Deduplication of the calls that actorkit itself sends again: commands without a key, and messages.
+"""Deduplication: a command that arrives again gets its first outcome, and its handler does not run again.
 
-A resent command is looked up by its id among the newest events of the stream, because resending ends with the call's
-deadline. A redelivered message is new while the outbox still has it. All such calls that wait for one entity are looked
-up together, once everything that the entity has decided is stored. ``keys.py`` handles calls with idempotency keys.
+A command with an idempotency key is recognised by its key (``keys.py``). A command or a message that actorkit itself
+has sent again is recognised by its command id or by the outbox (``resent_calls.py``). If memory cannot tell whether a
+call is new, it waits for a read of the journal, and so do all calls behind it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import islice
-from operator import sub
-from typing import Any, Final, Literal
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Literal, Protocol
 
 import msgspec
 
-from actorkit.errors import CallError, IdempotencyKeyReused, JournalError, OutcomeUnknown, Unavailable
-from actorkit.journal.archive.loading import recent_events_only
-from actorkit.journal.bulk import bulk_store
+from actorkit.errors import CallError, IdempotencyKeyReused, OutcomeUnknown, Overloaded
 from actorkit.persistence.calls import Call
-from actorkit.persistence.messages import DELIVERY, settlements_of
-from actorkit.persistence.records import command_ids_of, decode_metadata, decode_outcome
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.keys import Keys, Recalled
+from actorkit.persistence.output_gate import OutputGate
+from actorkit.persistence.records import decode_outcome
+from actorkit.persistence.resent_calls import ResentCalls
 from actorkit.serialization.encoding import UNDECODABLE
 
-__all__ = ["ResentCalls", "first_answer"]
-
-_GAP_MAX_US: Final = 1_000_000
-"""The most that the time between two events counts, because a clock that has jumped leaves a gap too."""
-_CALLS_AT_ONCE: Final = 512
-"""The number of waiting calls among which deliveries are looked up together."""
+__all__ = ["DeduplicatedEntity", "Deduplicator"]
 
 
-class ResentCalls:
-    """Tells which resent calls have come to one activation's entity before. Created for the first of them."""
+class DeduplicatedEntity(Protocol):
+    """The activation whose calls a ``Deduplicator`` checks."""
 
-    __slots__ = ("_closed", "_commands", "_deliveries", "_services", "_stream")
+    stream: str
+    sequence: int
+    time_us: int
+    ended: bool
+    waiting: deque[Call[Any]] | None
 
-    def __init__(self, services: EntityServices, stream: str) -> None:
-        self._services = services
-        self._stream = stream
-        self._closed = False
-        self._commands: dict[str, bytes | Literal["new"]] = {}
-        self._deliveries: set[Call[Any]] = set()
-        """The deliveries that have messages to be handled."""
+    @property
+    def handle_waiting(self) -> Callable[[], None]: ...
+
+
+class Deduplicator:
+    """Finds the repeated calls of one activation, and answers them."""
+
+    __slots__ = ("_entity", "_gate", "_resent", "keys")
+
+    def __init__(self, entity: DeduplicatedEntity, gate: OutputGate, *, has_keys: bool) -> None:
+        """``has_keys`` is False if the journal is known to have no idempotency key for the entity."""
+        self._entity = entity
+        self._gate = gate
+        self._resent: ResentCalls | None = None
+        self.keys = gate.keys = Keys(gate.services, entity, has_keys=has_keys)
+
+    def check(self, call: Call[Any]) -> Literal["new", "answered", "waits"]:
+        """Check a call that has a key or was resent.
+
+        The result is ``"new"`` if its handler must run, and ``"answered"`` if nothing is left to do. With ``"waits"``,
+        the call is back at the front of the entity's queue, and ``handle_waiting`` is called after the look-up.
+        """
+        recalled: Recalled | None
+        if call.key is not None:
+            recalled = self.keys.recall(call, call.key)
+        else:
+            recalled = None if self._resent is None else self._resent.recall(call)
+        if recalled == "new":
+            return "new"
+        if recalled is None:
+            self._start_look_up(call)
+            return "waits"
+        if isinstance(recalled, Overloaded):
+            call.fail(recalled)
+        else:
+            self._gate.services.counters.deduplicated += 1
+            call.progress = "running"
+            self._gate.answer_from_memory(call, *_first_answer(call, recalled), self._entity.sequence)
+        return "answered"
+
+    def forget_look_ups(self) -> None:
+        """Free the results of look-ups, once no call waits any more."""
+        self._resent = None
+        self.keys.forget_look_up()
 
     def close(self) -> None:
-        """Leaves the calls alone from now on, because the activation has ended."""
-        self._closed = True
+        """Make running look-ups leave the calls alone, because the activation has ended."""
+        self.keys.close()
+        if self._resent is not None:
+            self._resent.close()
 
-    def recall(self, call: Call[Any]) -> bytes | Literal["new"] | None:
-        """Returns the stored outcome of the call, or that it is new. ``None`` means that it takes a ``look_up``.
+    def _start_look_up(self, call: Call[Any]) -> None:
+        entity, gate = self._entity, self._gate
+        entity.waiting = deque() if entity.waiting is None else entity.waiting
+        entity.waiting.appendleft(call)
+        if call.key is not None:
+            gate.services.key_reads.ask(self.keys)
+        else:
+            # The read waits for an empty gate. It could otherwise miss an append that is stored while it runs.
+            gate.on_empty = lambda: gate.services.begin_task(self._look_up_resent(), "actorkit.repetition")
+            gate.send_ready()
 
-        Each answer of a look-up is good for one use.
-        """
-        if call in self._deliveries:
-            self._deliveries.remove(call)
-            return "new"
-        return self._commands.pop(call.command_id, None)
-
-    async def look_up(self, waiting: Sequence[Call[Any]], sequence: int) -> None:
-        """Asks the store about the first waiting call and others like it. Afterwards the first has ended or is known.
-
-        All that the entity has decided must be stored, up to ``sequence``.
-        """
-        call = waiting[0]
-        try:
-            if call.handler is DELIVERY:
-                await self._find_deliveries(waiting)
-            else:
-                self._commands = await self._find_commands(waiting, sequence)
-        except JournalError as error:
-            if not self._closed:
-                call.fail(Unavailable(self._stream, f"the journal cannot be read: {error}"))
-
-    async def _find_deliveries(self, waiting: Sequence[Call[Any]]) -> None:
-        """Takes the handled messages out of the waiting deliveries, and answers those that have none left."""
-        firsts: dict[tuple[str, str | None], Call[Any]] = {}
-        for call in islice(waiting, _CALLS_AT_ONCE):
-            if call.handler is DELIVERY:
-                # A later delivery of the same channel may repeat this one, so it gets a look-up of its own.
-                firsts.setdefault(call.args[:2], call)
-        deliveries = [call for call in firsts.values() if call.attempt > 1]
-        settlements = [each for call in deliveries for each in settlements_of(call)]
-        unsettled = iter(await self._services.store.unsettled(settlements))
-        self._deliveries.clear()
-        for delivery in () if self._closed else deliveries:
-            sender, reminder, messages = delivery.args
-            if left := tuple(message for message in messages if next(unsettled)):
-                delivery.args = (sender, reminder, left)
-                self._deliveries.add(delivery)
-            elif delivery.progress == "queued":
-                delivery.reply(None)
-
-    async def _find_commands(self, calls: Iterable[Call[Any]], last: int) -> dict[str, bytes | Literal["new"]]:
-        """Returns the outcomes of the resent commands, from the entity's events since the first of them began.
-
-        The age of an event is the sum of the times between the events after it, so no two clocks are compared.
-        """
-        firsts: dict[str, Call[Any]] = {}
-        for call in calls:
-            if call.key is None and call.handler is not DELIVERY:
-                firsts.setdefault(call.command_id, call)
-        again = [call for call in firsts.values() if call.attempt > 1]
-        found: dict[str, bytes | Literal["new"]] = {call.command_id: "new" for call in again}
-        services = self._services
-        age_s = services.loop.time() - min(call.begun_s for call in again) + services.settings.clocks_differ_max_s
-        missing, covered_us = set(found), 0
-        newer_us: list[int] = []
-        while last > 0 and missing and covered_us <= age_s * 1e6 and not self._closed:
-            first = max(1, last + 1 - services.settings.recovery_page_events)
-            times_us = await self._skim(first, last, missing) or await self._search(first, last, missing, found)
-            if len(times_us) <= last - first:
-                # The earlier events are removed or archived.
-                break
-            gaps_us = list(map(sub, times_us[1:] + newer_us, times_us))
-            is_smooth = min(gaps_us, default=0) >= 0 and max(gaps_us, default=0) <= _GAP_MAX_US
-            covered_us += sum(gaps_us if is_smooth else (min(max(gap, 0), _GAP_MAX_US) for gap in gaps_us))
-            newer_us, last = times_us[:1], first - 1
-        return found
-
-    async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
-        """Returns the times of these events if a quick read shows that none of them has a wanted command id."""
-        store = bulk_store(self._services.store)
-        if store is None or first == 1:
-            return None
-        times_us, metadata = await store.skim_events(self._stream, first=first, last=last)
-        ids = command_ids_of(metadata, last + 1 - first)
-        return sorted(times_us) if ids is not None and wanted.isdisjoint(ids) else None
-
-    async def _search(
-        self, first: int, last: int, wanted: set[str], found: dict[str, bytes | Literal["new"]]
-    ) -> list[int]:
-        """Moves the command ids that these events have from ``wanted`` to ``found``. Returns the events' times."""
-        with recent_events_only():
-            page = await self._services.store.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
-        for record in page:
-            if record.outcome is not None and (id := decode_metadata(record.metadata).command_id) in wanted:
-                found[id] = record.outcome
-                wanted.remove(id)
-        return [record.time_us for record in page if record.sequence <= last]
+    async def _look_up_resent(self) -> None:
+        entity = self._entity
+        # The activation may have ended before this task started.
+        if not entity.ended and entity.waiting is not None:
+            self._resent = self._resent or ResentCalls(self._gate.services, entity.stream)
+            await self._resent.look_up(entity.waiting, entity.sequence)
+            entity.handle_waiting()
 
 
-def first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]:
-    """Returns the reply or the error for a call that has come before, from the outcome that it had then."""
+def _first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None]:
+    """Return the reply or the error for a repeated call, given the stored outcome of its first execution."""
     try:
         outcome = decode_outcome(stored)
     except UNDECODABLE as error:

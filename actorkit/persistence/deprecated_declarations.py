@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Final
 
-from actorkit._compat.warning import deprecated, removed
+from actorkit._util.deprecation import removal_message, warn_deprecated
 
 __all__ = ["INSTEAD_OF_WAITING", "as_plain_handler", "may_hide"]
 
@@ -16,7 +16,7 @@ INSTEAD_OF_WAITING: Final = (
 )
 
 _ONCE_FREE: Final = frozenset({"context", "entity_id", "forget", "get", "remind", "send", "version"})
-"""Members of ``PersistentActor`` that a subclass could override in 0.1, and that the framework itself never reads."""
+"""Members of ``PersistentActor`` that a subclass could override in 0.1.0, and that the framework itself never reads."""
 
 _YIELDS_MAX: Final = 10_000
 
@@ -24,7 +24,7 @@ _YIELDS_MAX: Final = 10_000
 def as_plain_handler(kind: str, function: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
     """Wrap an ``async def`` handler in a plain function that runs it to its end, and fails if it suspends."""
     name = function.__qualname__
-    deprecated(f"Declaring the {kind} {name} with async def", "make it a plain def")
+    warn_deprecated(f"Declaring the {kind} {name} with async def", since="0.2.0", advice="make it a plain def")
 
     @wraps(function)
     def plain(*args: Any, **kwargs: Any) -> Any:
@@ -37,7 +37,7 @@ def as_plain_handler(kind: str, function: Callable[..., Coroutine[Any, Any, Any]
         except StopIteration as end:
             return end.value
         coroutine.close()
-        raise RuntimeError(removed(f"Waiting in the {kind} {name}", INSTEAD_OF_WAITING))
+        raise RuntimeError(removal_message(f"Waiting in the {kind} {name}", since="0.1.1", advice=INSTEAD_OF_WAITING))
 
     return plain
 
@@ -46,5 +46,9 @@ def may_hide(cls: type[Any], member: str) -> bool:
     """Warn and return true if a persistent actor of 0.1 could define this member, which is reserved now."""
     if member not in _ONCE_FREE:
         return False
-    deprecated(f"The name {cls.__qualname__}.{member}", f"it hides PersistentActor.{member}, so rename it")
+    warn_deprecated(
+        f"The name {cls.__qualname__}.{member}",
+        since="0.2.0",
+        advice=f"it hides PersistentActor.{member}, so rename it",
+    )
     return True

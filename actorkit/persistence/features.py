@@ -10,13 +10,24 @@ import structlog
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Feature, Store
 from actorkit.journal.removal import removal_store
+from actorkit.persistence.attachments import Attachment
 
-__all__ = ["JournalFeatures"]
+__all__ = ["JournalFeatures", "UsesFeature"]
 
 _log = structlog.get_logger("actorkit.persistence")
 
 _REFUSAL_S: Final = 10.0
 """How long handlers do without a feature that the journal has refused, before they ask for it again."""
+
+
+class UsesFeature(Attachment, frozen=True):
+    """Delays a decision until the journal uses a feature. If the journal rejects it, the handler runs again."""
+
+    name: Feature
+
+    @property
+    def feature(self) -> Feature:
+        return self.name
 
 
 class JournalFeatures:

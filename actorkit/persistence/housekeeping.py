@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.decision import current_decision
 
 __all__ = ["checkpoint_if_due", "delete_if_possible"]
 
@@ -13,7 +14,7 @@ _CHECKPOINT_EVENTS: Final = 200
 
 def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
     """Append a checkpoint about every 200 events. Call it at the end of a command."""
-    emitted = len(actor.context.events)
+    emitted = len(current_decision().events)
     # The command before may have only sent a message, which takes a version too.
     if emitted and actor.version >= _CHECKPOINT_EVENTS and actor.version % _CHECKPOINT_EVENTS <= emitted:
         actor.__checkpoint__()
@@ -24,7 +25,7 @@ def delete_if_possible(actor: PersistentActor[Any, Any]) -> bool:
 
     The first attempt on such a journal fails the command. So call this from a reminder, which is retried.
     """
-    if not actor.context.entity.may_use("deletion"):
+    if not current_decision().entity.may_use("deletion"):
         return False
     actor.delete()
     return True

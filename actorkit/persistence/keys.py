@@ -44,7 +44,7 @@ class KeyedEntity(Protocol):
     def waiting(self) -> Sequence[Call[Any]] | None: ...
 
     @property
-    def go_on(self) -> Callable[[], None]: ...
+    def handle_waiting(self) -> Callable[[], None]: ...
 
 
 class Keys:
@@ -107,14 +107,14 @@ class Keys:
         if self._fingerprints is not None:
             services, settings = self._services, self._services.settings
             is_full = len(self._fingerprints) >= settings.keys_in_memory * _FINGERPRINT_BYTES
-            if is_full or services.keys_bytes >= settings.keys_of_all_max_bytes:
+            if is_full or services.memory.keys_bytes >= settings.keys_of_all_max_bytes:
                 self._drop_fingerprints()
             else:
                 self._fingerprints += fingerprint(key)
-                services.keys_bytes += _FINGERPRINT_BYTES
+                services.memory.keys_bytes += _FINGERPRINT_BYTES
 
     def _drop_fingerprints(self) -> None:
-        self._services.keys_bytes -= len(self._fingerprints or b"")
+        self._services.memory.keys_bytes -= len(self._fingerprints or b"")
         self._fingerprints = None
 
     # --------------------------------------------------------------------------------------------------- in the store
@@ -156,7 +156,7 @@ class Keys:
         if undecided or self._needs_count:
             self._services.begin_task(self._finish_look_up(entity, undecided), "actorkit.keys")
         else:
-            entity.go_on()
+            entity.handle_waiting()
 
     @property
     def _needs_count(self) -> bool:
@@ -187,7 +187,7 @@ class Keys:
             if self._entity is not None:
                 self._fail(entity, some, error)
         else:
-            entity.go_on()
+            entity.handle_waiting()
 
     def _fail(self, entity: KeyedEntity, asked: Sequence[AskedKey], error: JournalError) -> None:
         """Fails the waiting calls whose keys could not be looked up. The others go on."""
@@ -197,7 +197,7 @@ class Keys:
         for call in entity.waiting or ():
             if call.key in keys and call.progress == "queued":
                 call.fail(Unavailable(entity.stream, f"the journal cannot be read: {error}"))
-        entity.go_on()
+        entity.handle_waiting()
 
     def _window_start_us(self, entity: KeyedEntity) -> int:
         services = self._services

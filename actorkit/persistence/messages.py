@@ -17,6 +17,7 @@ from actorkit.ids import Trace
 from actorkit.journal.protocols import Settlement
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.kinds import MESSAGES
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.serialization.signatures import Signature
 
@@ -30,7 +31,7 @@ class _Delivery:
         """Delivers messages; ``calls`` are numbered as the journal has them, each a ``StoredCall``."""
 
 
-DELIVERY: Final = Handler("command", Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
+DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
 """The handler that every entity has, under the empty name."""
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
@@ -62,7 +63,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
                 handler, args = posted_call(entity_type, stored.handler, given)
             else:
                 known = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
-                if known is None or known.kind != "command":
+                if known is None or not known.kind.is_sendable:
                     raise TypeError("the entity has no such command")
                 handler, args = known, known.signature.decode_sent(stored.arguments, stored.digest)
         except Exception as error:
@@ -83,10 +84,10 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
     args = None if convert is None else convert(command, arguments.removeprefix("\ufeff"))
     handler = entity_type.by_stored_name.get(command)
     if handler is None:
-        commands = sorted(name for name, each in entity_type.by_stored_name.items() if each.kind == "command")
+        commands = sorted(name for name, each in entity_type.by_stored_name.items() if each.kind.is_sendable)
         raise TypeError(f"{entity_type.name} has no handler {command!r}. Its commands are: {', '.join(commands)}.")
-    if handler.kind != "command":
-        raise TypeError(f"{command!r} is a query, and its reply would be discarded. Post commands only")
+    if not handler.kind.is_sendable:
+        raise TypeError(f"{command!r} is a {handler.kind.name}, and its reply would be discarded. Post commands only")
     return handler, handler.signature.from_json(arguments) if args is None else args
 
 

@@ -1,107 +1,233 @@
-"""The output gate: nothing leaves before what it depends on is durable.
+"""The output gate holds an entity's answers until everything that they depend on is durable.
 
-Commands are handled one after the other without waiting for the disk; what they answer stands in line. An answer with
-an append of its own may leave when that append is durable; one that rests on memory (a query, a refusal) when
-everything before it is. Since appends of one entity land in order, the line is a plain queue whose head leaves when it
-is durable. (Compare the "output commit" problem in Elnozahy et al., "A Survey of Rollback-Recovery Protocols", 2002,
-and "externally synchronous" I/O in Nightingale et al., "Rethink the Sync", 2006.)
+An entity does not wait for the disk between commands. So its state in memory is ahead of the journal, and may contain
+events that a failed commit will never store. The gate makes sure that nobody outside can see such a state. Every
+output of a call passes through it: the reply or the error, the published values and the snapshot.
 
-``settle`` says what becomes of the line when the entity's memory has been thrown away. Pure.
+Why this is correct. Answers queue in the order in which their calls were handled, and only the first one can leave. An
+answer depends on its own append, if it has one, and on the appends of the answers before it, because its handler saw
+their events. It leaves when its own append is stored, and by then all earlier answers have left under the same rule.
+Each append names the shard's epoch and the stream's expected sequence, so a stored append also proves that no other
+node had written to the entity. An answer without an append, such as the reply to a query, has no such proof: another
+node may have taken the shard over and changed the entity. So it also needs a valid lease at the moment it leaves. If
+an append fails, or its result is unknown, the gate closes and sends nothing more. ``reconciliation.py`` then decides
+which of the held answers are true.
+
+Compare the "output commit" problem in Elnozahy et al., "A Survey of Rollback-Recovery Protocols" (2002), and
+"externally synchronous" I/O in Nightingale et al., "Rethink the Sync" (2006).
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
+from actorkit._util.histogram import Histogram
 from actorkit._util.spans import CommandSpan
-from actorkit.errors import CallError, HandlerFailed
-from actorkit.journal.protocols import Append, Feature, StoredSnapshot
+from actorkit.errors import AppendUncertain, CallError, JournalError, JournalFailed, Overloaded
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Append, Appended, AppendResult, Fenced, Gone, Refused, StoredSnapshot
+from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
+from actorkit.persistence.keys import Keys
+from actorkit.persistence.ownership import ShardOwnership
+from actorkit.persistence.services import EntityServices
 
-__all__ = ["Answer", "settle"]
+__all__ = ["Answer", "GateOwner", "OutputGate", "land"]
 
 
 class Answer(msgspec.Struct, eq=False):
-    """The answer to a call that has been handled, given out once it may be."""
+    """The outputs of one handled call, which wait at the output gate."""
 
     call: Call[Any]
     reply: Any
-    ending: CallError | None
-    """The error that the call ends with, if not with the reply."""
+    error: CallError | None
+    """The error that the caller gets instead of the reply, if any."""
     sequence: int
-    """The entity's sequence, as the answer has seen it."""
+    """The entity's sequence after the call was handled."""
     append: Append | None = None
-    """The append that has to be stored first; ``None``: the answer rests on memory."""
+    """The append that must be stored before the answer leaves. ``None`` if the call stores nothing."""
     durable: bool = True
-    """True if it has no append, or that is stored."""
+    """True if the append is stored, or if there is none."""
     is_last: bool = True
-    """False for a message that is not the last of those that came together: they are answered with that one."""
+    """False for all but the last message of a delivery. The delivery is answered with its last message."""
+    attachments: Sequence[Attachment] = ()
+    """The attachments that the append contains."""
     effects: Sequence[Callable[[], None]] = ()
+    """Functions to call when the answer leaves. They send the deprecated messages to plain actors."""
     lost: bool = False
-    """True if its append is surely not stored."""
+    """True if the append is certainly not stored."""
     refused: str = ""
-    """The reason why the journal has refused its append, if it has."""
+    """The reason that the journal gave for rejecting the append, if it did."""
     size_bytes: int = 0
-    """The size of a query's reply that waits here, where it may be large."""
+    """The size of a query's reply, which counts against ``answers_max_bytes`` while it waits."""
     views: Sequence[tuple[str, Any]] = ()
+    """The name and the new value of each ``@published`` method."""
     snapshot: StoredSnapshot | None = None
     span: CommandSpan | None = None
     """The command's span, which ends when the append has a result."""
-    feature: Feature | None = None
-    """Set if the append was held back until the journal uses this feature. The call is then handled again."""
+    blocked_by: Attachment | None = None
+    """The attachment whose journal feature was off, so that the append was never submitted."""
 
 
-def settle(answers: Iterable[Answer], sequence: int) -> tuple[list[Answer], list[Call[Any]]]:
-    """Returns the answers that are true, now that the stream is known to end at ``sequence``; and the calls to handle
-    again.
+class GateOwner(Protocol):
+    """The activation whose answers a gate holds."""
 
-    Only for answers since which nobody else can have written. Then what was appended is stored in its order up to that
-    sequence, and no further. Whoever has seen only that has seen the truth, queries and refusals included; from the
-    first lost event on, all are handled again. A lost append without events (a refusal that is to be remembered, say)
-    is as true as it was: its answer comes back as not ``durable``, to be stored again.
-    """
-    true: list[Answer] = []
-    again: dict[Call[Any], None] = {}
-    broken = False
-    refused: set[str | None] = set()
-    for answer in answers:
+    def fail(self) -> None:
+        """End the activation, because its state may differ from the journal. This closes the gate."""
+        ...
+
+
+class OutputGate(msgspec.Struct, eq=False):
+    """The queue of one activation's answers. It submits their appends, and sends each answer when it is durable."""
+
+    owner: GateOwner | None
+    """``None`` once the gate is closed."""
+    pid: PersistenceId
+    shard: ShardOwnership
+    services: EntityServices
+    answers: deque[Answer] | None = None
+    """The held answers, oldest first. ``None`` if there are none, because an empty deque is large."""
+    in_flight: int = 0
+    """The number of submitted appends that have no result yet."""
+    in_doubt: bool = False
+    """True if an append without a known result may be stored, now or later."""
+    keys: Keys | None = None
+    """The entity's idempotency keys. It must be set before an append with a key is committed."""
+    on_empty: Callable[[], None] | None = None
+    """Called once, when the last held answer has been sent."""
+    on_results: Callable[[], None] | None = None
+    """Called on a closed gate when every append has its result, or when one is in doubt."""
+
+    def commit(self, answer: Answer) -> None:
+        """Hold an answer, and submit its append to the journal."""
         append = answer.append
-        lost = append is not None and bool(append.events) and (answer.lost or answer.sequence > sequence)
-        if broken or (lost and not answer.refused):
-            broken = True
-            again[answer.call] = None
-        elif append is None and answer.call.key is not None and answer.call.key in refused:
-            # It repeats what was never stored.
-            again[answer.call] = None
-        elif answer.refused:
-            broken = lost
-            refused.add(answer.call.key)
-            ending = HandlerFailed(
-                str(answer.call.pid), f"the journal rejected the command's changes: {answer.refused}"
-            )
-            true.append(Answer(answer.call, None, ending, 0))
+        assert append is not None
+        self.answers = answers = self.answers or deque()
+        answers.append(answer)
+        if append.key is not None and self.keys is not None:
+            assert append.outcome is not None
+            self.keys.remember(answer.call, append.key, append.outcome)
+        self.in_flight += 1
+        try:
+            self.services.writer.submit(append, (self, answer), land)
+        except (Overloaded, JournalError) as error:
+            land([((self, answer), error)])
+
+    def answer_from_memory(
+        self, call: Call[Any], reply: Any, error: CallError | None, sequence: int, size_bytes: int = 0
+    ) -> None:
+        """Answer a call that stores nothing, as soon as all earlier answers have left and the lease is valid."""
+        limit = self.services.settings.answers_max_bytes
+        if self.answers is None and self.shard.lease_is_valid():
+            if error is None:
+                call.reply(reply)
+            else:
+                call.fail(error)
+        elif size_bytes and self.services.memory.answers_bytes + size_bytes > limit:
+            what = "the buffer of query replies that wait for a commit"
+            call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.answers_max_bytes"))
         else:
-            answer.durable = answer.durable or append is None or bool(append.events)
-            true.append(answer)
-    answered = {answer.call for answer in true if answer.is_last}
-    # Where the activation has ended among messages that came together, the others are still to be handled.
-    again.update((answer.call, None) for answer in true if answer.call not in answered)
-    _renew_notes(true)
-    return true, list(again)
+            self.hold(Answer(call, reply, error, sequence, size_bytes=size_bytes))
+            self.send_ready()
 
+    def hold(self, answer: Answer) -> None:
+        """Queue an answer, without submitting or sending anything."""
+        self.answers = answers = self.answers or deque()
+        answers.append(answer)
+        self.services.memory.answers_bytes += answer.size_bytes
 
-def _renew_notes(answers: list[Answer]) -> None:
-    """Gives the appends that are to be stored again the newest note on their run.
-
-    No sequence holds an append without events in its place: later ones may have overtaken it. Its own note would then
-    say of a run that has ended that it is running.
-    """
-    newest = None
-    for answer in reversed(answers):
-        if answer.append is not None and answer.append.run is not None:
-            newest = newest or answer.append.run
+    def send_ready(self) -> None:
+        """Send the answers that may leave, in order. A closed gate sends nothing."""
+        if self.owner is None:
+            return
+        while answers := self.answers:
+            answer = answers[0]
             if not answer.durable:
-                answer.append = msgspec.structs.replace(answer.append, run=newest)
+                return
+            if answer.append is None and not self.shard.lease_is_valid():
+                self.shard.wait_for_lease(self.send_ready)
+                return
+            answers.popleft()
+            if answer.size_bytes:
+                self.services.memory.answers_bytes -= answer.size_bytes
+            self.send(answer)
+        self.answers = None
+        if self.on_empty is not None:
+            on_empty, self.on_empty = self.on_empty, None
+            on_empty()
+
+    def send(self, answer: Answer) -> None:
+        """Send one answer, with its published values and its snapshot. The answer must be known to be true."""
+        if answer.views:
+            for name, value in answer.views:
+                self.services.views.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
+        if answer.snapshot is not None:
+            self.services.snapshots.save(answer.snapshot)
+        if answer.effects:
+            # They run later, because the handler's decision may still be the current one.
+            for effect in answer.effects:
+                self.services.loop.call_soon(effect)
+        if answer.error is not None:
+            answer.call.fail(answer.error)
+        elif answer.is_last:
+            answer.call.reply(answer.reply)
+
+    def append_failed(self, answer: Answer, result: AppendResult | JournalError | Overloaded) -> None:
+        """Record that an append was not stored, or may not have been, and end the activation."""
+        is_unknown = isinstance(result, AppendUncertain | JournalFailed)
+        answer.lost = not is_unknown
+        if isinstance(result, Refused):
+            answer.refused = result.why
+        elif isinstance(result, JournalFailed):
+            self.services.fatal(result)
+        # After ``Fenced`` too, only a new epoch shows whether this node still owns the shard.
+        self.in_doubt = self.in_doubt or is_unknown or isinstance(result, Fenced)
+        if self.owner is not None:
+            self.owner.fail()
+
+    def close(self) -> None:
+        """Stop sending. The held answers stay, and still receive the results of their appends."""
+        if self.owner is not None:
+            self.services.memory.answers_bytes -= sum(answer.size_bytes for answer in self.answers or ())
+        self.owner = self.keys = self.on_empty = None
+
+
+def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | JournalError | Overloaded]]) -> None:
+    """Pass the results of one batch to the gates that submitted its appends, and send the answers that may leave."""
+    durations_s: list[float] = []
+    histogram: Histogram | None = None
+    try:
+        for (gate, answer), result in results:
+            append, services = answer.append, gate.services
+            assert append is not None
+            gate.in_flight -= 1
+            if answer.span is not None:
+                span, answer.span = answer.span, None
+                span.committed(result)
+            if type(result) is Appended:
+                answer.durable = True
+                durations_s.append(services.writer.landed_s - answer.call.begun_s)
+                histogram = services.counters.command_seconds
+                if append.key is not None and gate.keys is not None:
+                    gate.keys.pending.pop(append.key, None)
+                if append.sends or append.reminders or answer.attachments:
+                    for notify in services.on_commit:
+                        notify(append, result)
+                if append.forms:
+                    services.schemas.mark_stored(append)
+            elif type(result) is Gone and gate.owner is not None and not append.events:
+                # The message had already been handled. This handling emitted nothing, so the state is still right.
+                answer.durable = True
+            else:
+                gate.append_failed(answer, result)
+            if gate.owner is not None:
+                gate.send_ready()
+            elif gate.on_results is not None and (gate.in_doubt or not gate.in_flight):
+                gate.on_results()
+    finally:
+        if histogram is not None:
+            histogram.observe_all(durations_s)

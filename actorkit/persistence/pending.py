@@ -65,7 +65,7 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
 def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | None:
     """Why the call cannot be delivered, and the remedy."""
     handler = entity_type.by_stored_name.get(call.handler) or BUILT_IN_COMMANDS.get(call.handler)
-    if handler is None or handler.kind != "command":
+    if handler is None or not handler.kind.is_sendable:
         return "no command has this name", _NO_COMMAND.format(name=call.handler)
     try:
         handler.signature.decode_sent(call.arguments, call.digest)

@@ -1,20 +1,21 @@
-"""Services that an entity needs from the process that it lives in. The composition root supplies them."""
+"""The services, counters and memory accounts that all entities of one node share. ``Region`` builds them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from actorkit._util.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness, SystemRandomness
 from actorkit._util.histogram import Histogram
 from actorkit.errors import JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
-from actorkit.persistence.calls import Call
 from actorkit.persistence.features import JournalFeatures
+from actorkit.persistence.fencing import Fences
 from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
@@ -24,36 +25,18 @@ from actorkit.persistence.stamps import Stamps
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["Counters", "EntityServices", "ShardOwnership"]
+__all__ = ["Counters", "EntityServices", "MemoryUse", "Publisher", "id_source"]
 
+T = TypeVar("T")
+OnCommit: TypeAlias = Callable[[Append, Appended], None]
+ChannelCheck: TypeAlias = Callable[[int, str, str], None]
 
-class ShardOwnership(Protocol):
-    """The shard that an entity belongs to."""
-
-    number: int
-    epoch: int
-    """The epoch under which it is owned; grows when the owner raises it itself."""
-    tenure: int
-    """The epoch since which nobody else can have owned it."""
-    direct: bool
-    """True if calls may go straight to its entities."""
-
-    def lease_is_valid(self) -> bool:
-        """True if the lease holds now, by a fresh reading of a clock that counts suspend time."""
-        ...
-
-    def wait_for_lease(self, then: Callable[[], None]) -> None:
-        """Has ``then`` called once, later: when the lease holds, or is lost and all entities have ended."""
-        ...
-
-    def raise_epoch(self, above: int) -> None:
-        """Has the epoch raised, unless it is above that one already. Once the lease holds again, an append that is in
-        doubt can never be stored any more."""
-        ...
+_ID_BYTES: Final = 16
+_IDS_IN_A_BLOCK: Final = 256
 
 
 class Counters(msgspec.Struct, gc=False):
-    """Counts of what entities have done in this process, since its start."""
+    """Counts of the work that the entities of this node have done since its start."""
 
     commands: int = 0
     queries: int = 0
@@ -62,6 +45,7 @@ class Counters(msgspec.Struct, gc=False):
     deduplicated: int = 0
     handler_failures: int = 0
     settlements: int = 0
+    """The number of reconciliations: activations that replaced one that had failed."""
     recoveries: int = 0
     recovery_failures: int = 0
     events_replayed: int = 0
@@ -73,49 +57,79 @@ class Counters(msgspec.Struct, gc=False):
     """The time from the start of a call to the end of its commit, for each command that stores something."""
 
 
+class MemoryUse(msgspec.Struct, gc=False):
+    """The approximate memory that all active entities of a node use together."""
+
+    states_bytes: int = 0
+    """The serialized size of their states."""
+    answers_bytes: int = 0
+    """The size of the query replies that wait at their output gates."""
+    keys_bytes: int = 0
+    """The size of the fingerprints of their idempotency keys."""
+
+
+class Publisher(Protocol):
+    """Receives the values of ``@published`` methods. The read model implements it."""
+
+    def publish(self, shard: int, entity_type: str, method: str, entity_id: str, version: int, value: Any, /) -> None:
+        """Set an entity's published value as of a durable version. ``None`` removes the value."""
+        ...
+
+
 @dataclass(kw_only=True, slots=True)
 class EntityServices:
-    """The services that all entities of a process share."""
+    """The services that all entities of a node share."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
-    randomness: Randomness
+    new_id: Callable[[], str]
+    """Returns a new unique id of 32 hexadecimal digits."""
     store: Store
     writer: GroupCommit
-    settings: PersistenceSettings
-    drives: Callable[[Call[Any]], bool]
-    """True unless the call is a step of a workflow that another node may run by now."""
-    begin_task: Callable[[Coroutine[Any, Any, None], str], None]
-    """Runs something in a task that nobody waits for; under this name it is logged if it crashes."""
+    key_reads: KeyReads
     snapshots: SnapshotWriter
-    publish: Callable[[int, str, str, str, int, Any], None]
-    """(shard, entity type, name of the published method, entity id, sequence, value or ``None``)"""
-    decided: Callable[[Append, Appended], None]
-    """Called when an append with messages, reminders or a note of a run is stored."""
-    check_channel: Callable[[int, str, str], None]
-    """(shard of the sender, sender, receiver): raises ``Overloaded`` where too many messages wait between them."""
-    fatal: Callable[[JournalFailed], None]
-    counters: Counters
+    views: Publisher
+    schemas: KnownSchemas
     features: JournalFeatures
-    live_run: Callable[[str], object] = lambda _: None
-    """The run of a workflow with this stream, if it is being executed here."""
-    run_version: Callable[[str, int, int], int] = lambda _, own, asked: min(own, asked)
-    """(workflow, its version here, the caller's version): the version that a new run gets."""
-    has_old_owners: Callable[[], bool] = lambda: False
-    """True if a node of 0.2.0 or earlier may take over a run."""
-    members: Callable[[], Sequence[Any]] = tuple
-    """The members of the cluster as this node sees them. Declared schedules read their labels."""
-    drivers: dict[int, int] = field(default_factory=dict[int, int])
-    """The epoch under which the runs of each shard are driven, as the newest of their steps gives it."""
-    forms: KnownSchemas = field(default_factory=KnownSchemas)
+    fences: Fences
+    settings: PersistenceSettings
+    counters: Counters
+    begin_task: Callable[[Coroutine[Any, Any, None], str], None]
+    """Runs a coroutine as a background task with the given name. A crash of the task is fatal to the node."""
+    fatal: Callable[[JournalFailed], None]
+    """Stops the node after a failure that it cannot recover from."""
+    system: Any = None
+    """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)
-    states_bytes: int = 0
-    """The size of the states of all entities in memory, about, as they are stored."""
-    answers_bytes: int = 0
-    """The size of the answers that wait at the output gates of all entities and rest on memory."""
-    keys_bytes: int = 0
-    """The memory that all entities take for the fingerprints of idempotency keys."""
-    key_reads: KeyReads = field(init=False)
+    memory: MemoryUse = field(default_factory=MemoryUse)
+    on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
+    """The functions to call when an append with messages, reminders or attachments is stored."""
+    channel_checks: list[ChannelCheck] = field(default_factory=list[ChannelCheck])
+    """The functions to call before a message is sent, with the sender's shard, the sender and the receiver.
 
-    def __post_init__(self) -> None:
-        self.key_reads = KeyReads(self.store, self.begin_task)
+    Each raises ``Overloaded`` if the ordered channel between the two is full.
+    """
+    extensions: dict[type[Any], Any] = field(default_factory=dict[type[Any], Any])
+    """Objects that higher layers provide for their built-in entities, by class."""
+
+    def provided(self, cls: type[T]) -> T:
+        """Return the object of this class that was given to ``Region.provide``."""
+        extension: T = self.extensions[cls]
+        return extension
+
+
+def id_source(randomness: Randomness) -> Callable[[], str]:
+    """Return a function that makes random ids of 32 hexadecimal digits.
+
+    The system's random source is read and formatted in blocks. The rest of a block lives only in the returned
+    function, which each start of a node makes anew. A forked process must start its own node, so it never repeats its
+    parent's ids. Any other source is asked once for each id, so that the ids of a seeded test do not depend on the
+    size of a block.
+    """
+    if type(randomness) is not SystemRandomness:
+        return lambda: randomness.token(_ID_BYTES).hex()
+
+    def block() -> list[str]:
+        return randomness.token(_ID_BYTES * _IDS_IN_A_BLOCK).hex(" ", _ID_BYTES).split()
+
+    return chain.from_iterable(iter(block, None)).__next__

@@ -5,15 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from actorkit.journal.listing import DELETED_TYPE
-from actorkit.journal.protocols import NewEvent
+from actorkit.journal.protocols import Append, Feature, NewEvent, StreamOrigin
+from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.state import Apply, State
 from actorkit.serialization.encoding import Encoding
 
-__all__ = ["DELETED", "STREAM_START_NAMES", "Checkpoint", "Deleted", "EntityCodec", "stream_start_appliers"]
+__all__ = [
+    "DELETED",
+    "STREAM_START_NAMES",
+    "Checkpoint",
+    "Deleted",
+    "EntityCodec",
+    "StartsStream",
+    "stream_start_appliers",
+]
 
 
 class Deleted(Event, name=DELETED_TYPE):
@@ -32,6 +41,30 @@ class Checkpoint(Event, name="actorkit.Checkpoint"):
 
 DELETED: Final = NewEvent(Deleted.event_name, Deleted.event_version, b"\x80")
 STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name})
+
+
+class StartsStream(Attachment, frozen=True):
+    """Tells the store the sequence of a decision's last stream start. The store calls that a ``StreamOrigin``."""
+
+    sequence: int
+    deletes: bool
+    """True if the decision contains a deletion, even if a checkpoint follows it."""
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, origin=StreamOrigin(self.sequence, deletes=self.deletes))
+
+    @property
+    def feature(self) -> Feature:
+        return "deletion" if self.deletes else "retention"
+
+    @property
+    def fails_without_feature(self) -> bool:
+        # A checkpoint is optional: its handler runs again, and leaves it out.
+        return self.deletes
+
+    @property
+    def discards_snapshots(self) -> bool:
+        return self.deletes
 
 
 class EntityCodec(EventCodec):

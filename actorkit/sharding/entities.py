@@ -18,7 +18,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.services import EntityServices, ShardOwnership
+from actorkit.persistence.ownership import ShardOwnership
+from actorkit.persistence.services import EntityServices
 from actorkit.sharding.activation_queue import ActivationQueue
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -58,7 +59,7 @@ class Entities:
         self._name = name
         self._type_of = type_of
         self._unread = unread
-        self._reopen = self.reopen
+        self._reactivate = self.reactivate
         """Bound once, since every entity keeps it."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_s = min(max(settings.passivate_after_s / 10, _SWEEP_MIN_S), _SWEEP_MAX_S)
@@ -68,8 +69,8 @@ class Entities:
         self._gathering = False
         self._reads = 0
         self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
-        self._openings = Activator(services, opened=self._opened, unreadable=self._unreadable)
-        self._opening: set[Entity] = set()
+        self._activator = Activator(services, activated=self._activation_ended, unreadable=self._unreadable)
+        self._activating: set[Entity] = set()
         """Entities that have newly come into memory and are not open yet."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
         """The entities in memory, the most recently used last."""
@@ -90,7 +91,9 @@ class Entities:
 
     def is_quiet(self, shard: Shard) -> bool:
         """True if nothing that was begun in the shard waits for the store."""
-        return all(entity.answers is None and entity.predecessor is None for entity in self._by_shard[shard].values())
+        return all(
+            entity.gate.answers is None and entity.predecessor is None for entity in self._by_shard[shard].values()
+        )
 
     def settles(self, shard: Shard) -> bool:
         """True if an entity of the shard, whose epoch was raised, is still finding out what became of its appends."""
@@ -131,13 +134,13 @@ class Entities:
         """Schedules bringing in the entities that wait; those of one turn of the loop come together."""
         if not self._gathering and self._queue:
             self._gathering = True
-            self._services.loop.call_soon(self._bring_in)
+            self._services.loop.call_soon(self._activate_group)
 
-    def _bring_in(self) -> None:
+    def _activate_group(self) -> None:
         self._gathering = False
-        crowd: list[Entity] = []
-        room = self._services.settings.openings_max - len(self._opening) if self._reads < _READS_MAX else 0
-        while len(crowd) < room and (found := self._queue.next()) is not None:
+        group: list[Entity] = []
+        room = self._services.settings.openings_max - len(self._activating) if self._reads < _READS_MAX else 0
+        while len(group) < room and (found := self._queue.next()) is not None:
             shard, calls = found
             if self._too_many:
                 self._shrink(_LOOKS)
@@ -145,19 +148,19 @@ class Entities:
                 what = f"the table of active entities on node {self._name}"
                 for call in calls:
                     call.fail(Overloaded(what, limit=bound, setting="ShardingSettings.entities_max"))
-            elif (entity := self._activate(calls[0].pid, shard, deque(calls))) is not None:
-                crowd.append(entity)
-        if crowd:
+            elif (entity := self._create(calls[0].pid, shard, deque(calls))) is not None:
+                group.append(entity)
+        if group:
             self._shrink(_LOOKS)
             self._reads += 1
-            self._opening.update(crowd)
-            self._services.begin_task(self._open(crowd), "actorkit.opening")
+            self._activating.update(group)
+            self._services.begin_task(self._recover_group(group), "actorkit.opening")
         if self._queue and self._ticker is None:
             self._tick()
 
-    async def _open(self, crowd: list[Entity]) -> None:
+    async def _recover_group(self, group: list[Entity]) -> None:
         try:
-            await self._openings.open_many(crowd)
+            await self._activator.activate_many(group)
         finally:
             self._reads -= 1
             self.resume()
@@ -166,10 +169,10 @@ class Entities:
         self._shed(self._queue.tick(self._services.loop.time()))
         self._ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick) if self._queue else None
 
-    def _activate(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
+    def _create(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
         """A new activation that the calls wait for; ``None``: they have been told why there is none."""
         try:
-            entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reopen, calls)
+            entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reactivate, calls)
         except Exception as error:  # noqa: BLE001 - a constructor may raise anything; its callers are told
             without_frames(error)
             failure = Unavailable(str(pid), f"its constructor raised {error!r}")
@@ -183,10 +186,10 @@ class Entities:
             self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep)
         return entity
 
-    def _opened(self, entity: Entity) -> None:
+    def _activation_ended(self, entity: Entity) -> None:
         """Frees the entity's place among those that are being opened."""
-        if entity in self._opening:
-            self._opening.discard(entity)
+        if entity in self._activating:
+            self._activating.discard(entity)
             self.resume()
 
     def _unreadable(self, entity: Entity) -> None:
@@ -194,10 +197,10 @@ class Entities:
             self.remove(entity)
         self._unread(entity.pid)
 
-    def reopen(self, ended: Entity) -> None:
+    def reactivate(self, ended: Entity) -> None:
         """Opens the successor of an activation that has ended by itself, and gives it the calls that wait."""
         waiting, ended.waiting = ended.waiting or deque(), None
-        entity = self._activate(ended.pid, ended.shard, waiting)
+        entity = self._create(ended.pid, ended.shard, waiting)
         if entity is None:
             self.remove(ended)
             for call in ended.take_back():
@@ -206,14 +209,14 @@ class Entities:
                 )
             return
         entity.predecessor = ended
-        self._services.begin_task(self._openings.open(entity), "actorkit.opening")
+        self._activator.activate_alone(entity)
 
     # ------------------------------------------------------------------------------------------------ out of memory
 
     @property
     def _too_many(self) -> bool:
-        count, services = len(self.here), self._services
-        bytes = count * _ENTITY_BYTES + services.states_bytes * _MEMORY_PER_STORED_BYTE + services.keys_bytes
+        count, memory = len(self.here), self._services.memory
+        bytes = count * _ENTITY_BYTES + memory.states_bytes * _MEMORY_PER_STORED_BYTE + memory.keys_bytes
         return count > self._settings.entities_max or (bytes > self._settings.entities_max_bytes and count > 1)
 
     def _sweep(self) -> None:
@@ -245,8 +248,8 @@ class Entities:
     def remove(self, entity: Entity) -> None:
         """Removes an entity from memory: from now on calls go to a new activation."""
         del self.here[entity.pid], self._by_shard[entity.shard][entity.pid]
-        self._opened(entity)
-        entity.leave()
+        self._activation_ended(entity)
+        entity.end()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:
         """Drops the entities of a shard that another node may write, or may have written.

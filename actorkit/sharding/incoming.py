@@ -26,10 +26,10 @@ __all__ = ["Incoming"]
 
 _SMALL_BYTES: Final = 1_000
 """A reply of this size is always sent: saying that it finds no room would take as much."""
-_FILL: Final = {"query": 0.5, "command": 4.0}
-"""The limit up to which larger replies may fill the queue to their node, in multiples of its bounds. A query's replies
-leave room for others; one that does not fit is made again when it is wanted. What a command has answered exists only
-there and in the journal, so it waits."""
+_FILL_REPEATABLE: Final = 0.5
+"""How far large replies to queries may fill a send queue, as a share of its bounds. A query can simply be repeated."""
+_FILL_STORED: Final = 4.0
+"""How far large replies to commands may fill a send queue, in multiples of its bounds. A command has taken effect."""
 
 
 class _Sending(msgspec.Struct, eq=False):
@@ -132,7 +132,8 @@ class Incoming:
             reply = call.handler.signature.reply.encode(value)
         except Exception as unfit:  # noqa: BLE001 - what cannot be encoded is the handler's failure
             return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {unfit}")
-        fill = _FILL[call.handler.kind] if len(reply) > _SMALL_BYTES else inf
+        writes = call.handler.kind.writes
+        fill = (_FILL_STORED if writes else _FILL_REPEATABLE) if len(reply) > _SMALL_BYTES else inf
         try:
             if (
                 self._remoting.send(sender, RemoteReply(number, reply, None, self._region.stamps.last), fill)
@@ -141,7 +142,7 @@ class Incoming:
                 # What is always taken, except where nobody waits for it.
                 return None
             full = self._remoting.full(sender, fill)
-            if call.handler.kind == "query":
+            if not writes:
                 return full
             why = (
                 f"its reply of {len(reply)} bytes cannot be sent, because {full.what} is full (limit: {full.limit}). "

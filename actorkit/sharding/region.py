@@ -7,24 +7,32 @@ loop in which it comes; all others are routed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import structlog
 
+from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
+from actorkit.journal.protocols import Append, Appended, Store
+from actorkit.journal.writer import GroupCommit
 from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.persistence.features import JournalFeatures
+from actorkit.persistence.fencing import Fences
+from actorkit.persistence.key_reads import KeyReads
+from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.messages import DELIVERY
-from actorkit.persistence.services import EntityServices
+from actorkit.persistence.services import Counters, EntityServices, Publisher, id_source
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.leases import Leases
@@ -33,7 +41,7 @@ from actorkit.sharding.routing import Routing
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["Region", "declared_types"]
+__all__ = ["Region", "Views", "declared_types"]
 
 _log = structlog.get_logger("actorkit.sharding")
 
@@ -42,71 +50,143 @@ _POLL_S: Final = 0.01
 _CACHED_SHARDS_MAX: Final = 16_384
 
 
+class Views(Publisher, Protocol):
+    """The read model, as a region uses it."""
+
+    def taken_over(self, shard: int, tenure: int, head: int, /) -> None:
+        """Catch up on a shard that another node may have written to. Its log ends at ``head``."""
+        ...
+
+    def unread(self, pid: PersistenceId, /) -> None:
+        """Catch up on an entity that could not be recovered, and whose last commit may be unpublished."""
+        ...
+
+
 class Region:
-    """The entities of one process. Implements ``CallTarget``."""
+    """Takes the calls of one node, and runs the entities of the shards that it owns. Implements ``CallTarget``.
+
+    Higher layers are built after the region, because they call it. They ``subscribe`` to its events before ``start``.
+    """
 
     def __init__(
         self,
         node: NodeId,
-        settings: ShardingSettings,
+        cluster: Cluster,
+        remoting: Remoting,
         *,
-        taken_over: Callable[[int, int, int], None],
-        served: Callable[[Shard], None],
-        evicted: Callable[[Shard], None],
+        store: Store,
+        writer: GroupCommit,
+        snapshots: SnapshotWriter,
+        views: Views,
+        schemas: KnownSchemas,
+        features: JournalFeatures,
+        counters: Counters,
+        clock: Clock,
+        randomness: Randomness,
+        settings: ShardingSettings,
+        persistence: PersistenceSettings,
+        built_in: Mapping[str, EntityType],
+        fatal: Callable[[JournalFailed], None],
+        system: object = None,
     ) -> None:
-        """Calls ``taken_over(shard, tenure, head)`` for a shard that others may have written before it became ours,
-        ``served`` for each that has come to be owned here, and ``evicted`` once nothing of one in memory counts."""
+        """``built_in`` has the entity types that every node serves. ``fatal`` stops the node after a failure."""
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._node = node
         self._settings = settings
-        self._taken_over = taken_over
-        self._served = served
-        self._evicted = evicted
+        self._views = views
+        self._built_in = built_in
         self._types: dict[str, EntityType] = {}
-        self.on_register: Callable[[EntityType], None] = lambda _: None
-        """Called with each entity type when it is first used."""
-        self.may_hand_off: Callable[[int], bool] = lambda _: True
-        """Asked with the number of a shard that belongs elsewhere, until it lets the hand-off begin."""
+        self._on_served: list[Callable[[Shard], None]] = []
+        self._on_evicted: list[Callable[[Shard], None]] = []
+        self._on_registered: list[Callable[[EntityType], None]] = []
+        self._hand_off_checks: list[Callable[[int], bool]] = []
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
         self._cached_shards: dict[PersistenceId, Shard] = {}
         """The shards of recently called entities of other nodes. Hashing an id is slow."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.is_stopping = False
-        """True once stopping has begun: only what is in progress is brought to its end."""
-
-    def start(
-        self, services: EntityServices, cluster: Cluster, remoting: Remoting, unread: Callable[[PersistenceId], None]
-    ) -> None:
-        """Takes calls, and shards once ``cluster`` is started. ``unread`` is as ``Entities`` has it."""
-        settings = self._settings
-        self._services = services
+        """True once ``stop`` was called. Calls in progress are finished, and new ones fail."""
+        self.services = services = EntityServices(
+            loop=self._loop,
+            clock=clock,
+            new_id=id_source(randomness),
+            store=store,
+            writer=writer,
+            key_reads=KeyReads(store, self.begin_task),
+            snapshots=snapshots,
+            views=views,
+            schemas=schemas,
+            features=features,
+            fences=Fences(self._numbered_shard),
+            settings=persistence,
+            counters=counters,
+            begin_task=self.begin_task,
+            fatal=fatal,
+            system=system,
+            extensions={Cluster: cluster},
+        )
         self.stamps = services.stamps
-        self.memory = Entities(services, settings, name=str(self._node), type_of=self.known, unread=unread)
+        self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self.leases = Leases(
-            services.store,
+            store,
             cluster,
             remoting,
             settings=settings,
             acquired=self._acquired,
             lost=self.evict,
             quiet=self.memory.is_quiet,
-            fatal=services.fatal,
+            fatal=fatal,
             stamps=self.stamps,
-            may_go=lambda shard: self.may_hand_off(shard.number),
+            may_go=self._may_hand_off,
         )
         self.shards = self.leases.shards
-        self.routing = Routing(self.shards, settings=settings, randomness=services.randomness)
+        self.routing = Routing(self.shards, settings=settings, randomness=randomness)
         self.router = Router(
             self.routing,
             cluster,
             remoting,
             self.memory.deliver,
-            self.drives,
+            services.fences,
             margin_s=settings.remote_margin_s,
             stamps=self.stamps,
         )
+
+    def subscribe(
+        self,
+        *,
+        served: Callable[[Shard], None] | None = None,
+        evicted: Callable[[Shard], None] | None = None,
+        registered: Callable[[EntityType], None] | None = None,
+        committed: Callable[[Append, Appended], None] | None = None,
+        check_channel: Callable[[int, str, str], None] | None = None,
+        may_hand_off: Callable[[int], bool] | None = None,
+    ) -> None:
+        """Add functions for the region to call. Those for one event are called in the order of subscription.
+
+        Args:
+            served: Called when a shard has been acquired, or its epoch has been raised.
+            evicted: Called when everything that this node holds in memory for a shard has become invalid.
+            registered: Called when an entity type is first used.
+            committed: Called when an append with messages, reminders or attachments is stored.
+            check_channel: Called before a handler sends a message, with the sender's shard, the sender and the
+                receiver. It raises ``Overloaded`` if too many messages wait between the two.
+            may_hand_off: Polled with the number of a shard that belongs elsewhere. False delays the hand-off.
+        """
+        self._on_served += [served] if served else []
+        self._on_evicted += [evicted] if evicted else []
+        self._on_registered += [registered] if registered else []
+        self._hand_off_checks += [may_hand_off] if may_hand_off else []
+        self.services.on_commit += [committed] if committed else []
+        self.services.channel_checks += [check_channel] if check_channel else []
+
+    def provide(self, extension: object) -> None:
+        """Make an object available to built-in entities, which get it by its class from ``services.provided``."""
+        self.services.extensions[type(extension)] = extension
+
+    def start(self) -> None:
+        """Start the tasks that acquire shards and hand them off. They have work once the cluster is started."""
         self.begin_task(self.leases.keep_acquiring(), "actorkit.leases")
         self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")
 
@@ -140,7 +220,7 @@ class Region:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.critical("region.task_crashed", task=task.get_name(), exc_info=error)
-            self._services.fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
+            self.services.fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
 
     # --------------------------------------------------------------------------------------------------------- calls
 
@@ -166,7 +246,7 @@ class Region:
         call.progress, call.future = "queued", loop.create_future()
         call.order = self._order = order = self._order + 1
         call.command_id = call.command_id or f"{self._id_prefix}{order}"
-        within_s = self._services.settings.deadline_default_s if call.deadline_s is None else call.deadline_s
+        within_s = self.services.settings.deadline_default_s if call.deadline_s is None else call.deadline_s
         call.begun_s = now_s = loop.time()
         call.deadline = now_s + within_s
         bucket = self._deadlines.recent.get(within_s)
@@ -190,16 +270,6 @@ class Region:
                 self._cached_shards.clear()
             self._cached_shards[pid] = shard
         return shard
-
-    def drives(self, call: Call[Any]) -> bool:
-        """True unless the call is a step of a workflow that another node may run by now.
-
-        Asked whenever a call goes out, since it may have waited for long, and have been begun by that node since.
-        """
-        if call.fence is None or call.remote is not None:
-            return True
-        shard = self.shards[call.fence[0]]
-        return shard.tenure == call.fence[1] and shard.lease_is_valid()
 
     # -------------------------------------------------------------------------------------------------------- shards
 
@@ -229,7 +299,8 @@ class Region:
 
     def evict(self, shard: Shard) -> None:
         """Drops the shard's entities from memory, and routes their unanswered calls anew."""
-        self._evicted(shard)
+        for evicted in self._on_evicted:
+            evicted(shard)
         unanswered = [call for call in self.memory.drop(shard) if not call.has_ended]
         for call in sorted([*unanswered, *self.routing.take_waiting(shard)], key=attrgetter("order")):
             if call.remote is not None:
@@ -240,13 +311,20 @@ class Region:
 
     def _acquired(self, shard: Shard, unbroken: bool, head: int) -> None:
         if not unbroken:
-            self._taken_over(shard.number, shard.tenure, head)
+            self._views.taken_over(shard.number, shard.tenure, head)
             # Whatever is there was handled, or accepted, for an earlier tenure.
             self.evict(shard)
         self.routing.resume(shard)
         self.router.carry_out()
         self.memory.resume()
-        self._served(shard)
+        for served in self._on_served:
+            served(shard)
+
+    def _numbered_shard(self, number: int) -> Shard:
+        return self.shards[number]
+
+    def _may_hand_off(self, shard: Shard) -> bool:
+        return all(check(shard.number) for check in self._hand_off_checks)
 
     # --------------------------------------------------------------------------------------------------------- types
 
@@ -257,8 +335,9 @@ class Region:
         """
         entity_type = entity_type_of(cls)
         if entity_type.name not in self._types:
-            self._services.forms.admit(entity_type)
-            self.on_register(entity_type)
+            self.services.schemas.admit(entity_type)
+            for registered in self._on_registered:
+                registered(entity_type)
         return _enter(self._types, entity_type)
 
     def known(self, name: str) -> EntityType:
@@ -268,8 +347,8 @@ class Region:
         """
         if name in self._types:
             return self._types[name]
-        if name in BUILT_IN:
-            return self.register(built_in_type(name).cls)
+        if name in self._built_in:
+            return self.register(self._built_in[name].cls)
         found = [declared for declared in _declared(PersistentActor) if declared.name == name]
         if len(found) != 1:
             what = "no entity class" if not found else f"{len(found)} entity classes"

@@ -11,6 +11,7 @@ import msgspec
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
+from actorkit.persistence.fencing import FENCED_OFF, Fences
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
@@ -30,7 +31,7 @@ class Router:
         cluster: Cluster,
         remoting: Remoting,
         deliver: Callable[[Shard, Call[Any]], None],
-        drives: Callable[[Call[Any]], bool],
+        fences: Fences,
         *,
         margin_s: float,
         stamps: Stamps,
@@ -41,7 +42,7 @@ class Router:
         self._cluster = cluster
         self._remoting = remoting
         self._deliver = deliver
-        self._drives = drives
+        self._fences = fences
         self._margin_s = margin_s
         self._stamps = stamps
         self._loop = asyncio.get_running_loop()
@@ -121,8 +122,8 @@ class Router:
         """Sends a call, or returns why it surely was not sent."""
         call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
-        if call.fence is not None and not self._drives(call):
-            return Unavailable(str(call.pid), "the calling workflow run has moved to another node")
+        if call.fence is not None and not self._fences.holds(call):
+            return Unavailable(str(call.pid), FENCED_OFF)
         if remaining_s <= 0:
             return Unavailable(str(call.pid), "too little time was left before the deadline to send the call")
         try:

@@ -300,7 +300,7 @@ class Expectations(Generic[A, S, E, R]):
             return _refusal(did.rejected)
         if did.error is not None:
             return indented(f"failed: {did.error!r}")
-        emitted = f"emitted:\n{indented(numbered(did.emitted))}\n" if did.call.handler.kind == "command" else ""
+        emitted = f"emitted:\n{indented(numbered(did.emitted))}\n" if did.call.handler.kind.writes else ""
         return indented(f"{emitted}replied: {shown(did.reply)}")
 
 

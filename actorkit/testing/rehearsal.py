@@ -69,16 +69,16 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
 
     def after(self, decision: Decision) -> Setting:
         """Returns what is found once everything is stored that comes of the decision."""
-        if decision.ending is not None and not isinstance(decision.ending, Rejected):
+        if decision.error is not None and not isinstance(decision.error, Rejected):
             # A reminder whose command has failed is tried again.
             return self
         reminders = dict(self.reminders)
         if decision.settles is not None and decision.settles.name is not None:
             del reminders[decision.settles.name]
         history = self.history
-        if decision.ending is None:
+        if decision.error is None:
             history = self._following(tuple(decision.events) or ((NO_EVENT,) if decision.has_decided else ()))
-            if decision.feature == "deletion":
+            if DELETED in decision.events:
                 reminders.clear()
             reminders.update(decision.reminders)
         left = {name: reminder for name, reminder in reminders.items() if reminder.at_us}
@@ -120,32 +120,32 @@ class Rehearsed(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def rejected(self) -> Rejected | None:
-        ending = self.decision.ending
-        return ending if isinstance(ending, Rejected) else None
+        error = self.decision.error
+        return error if isinstance(error, Rejected) else None
 
     @property
     def error(self) -> BaseException | None:
         """The error that the handler raised, or that is in what it gave: callers would get ``HandlerFailed``."""
-        ending = self.decision.ending
-        if ending is None or isinstance(ending, Rejected):
+        error = self.decision.error
+        if error is None or isinstance(error, Rejected):
             return None
-        return ending.__cause__ or ending
+        return error.__cause__ or error
 
     @property
     def emitted(self) -> tuple[Event, ...]:
         """Copies of their own: the state may keep, and later change, what the applied ones hold."""
         decode = self.after.entity_type.codec.decode
-        return () if self.decision.ending else tuple(decode(e.type, e.version, e.payload) for e in self.decision.events)
+        return () if self.decision.error else tuple(decode(e.type, e.version, e.payload) for e in self.decision.events)
 
     @property
     def sent(self) -> tuple[Call[Any], ...]:
         """The calls that others are to handle, in order."""
-        return () if self.decision.ending else tuple(self._made(each.call) for each in self.decision.sends)
+        return () if self.decision.error else tuple(self._made(each.call) for each in self.decision.sends)
 
     @property
     def reminded(self) -> tuple[Reminded, ...]:
         """Reminders that it has set or taken back."""
-        set = () if self.decision.ending else self.decision.reminders.values()
+        set = () if self.decision.error else self.decision.reminders.values()
         return tuple(Reminded(name, at_us, self._made(call) if at_us else None) for name, at_us, call in set)
 
     def _made(self, stored: bytes) -> Call[Any]:
@@ -183,7 +183,7 @@ class _RehearsedEntity:
         return True
 
     def check_channel(self, target: str) -> None:
-        """Accepts every message: no lane is ever full here."""
+        """Accepts every message: no ordered channel is ever full here."""
 
 
 def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = None) -> Rehearsed:
@@ -197,14 +197,14 @@ def rehearse(setting: Setting, call: Call[Any], settles: Settlement | None = Non
     decision = logs.here.decision = Decision(entity, call, setting.now_us, settles)
     try:
         decision.run(actor)
-        if decision.ending is None:
-            decision.ending = _unfit(decision, actor)
+        if decision.error is None:
+            decision.error = _unfit(decision, actor)
     finally:
         logs.here.decision = None
     after = setting.after(decision)
     # A handler that fails, or that refuses after having emitted, costs the entity its memory; only otherwise does what
     # it did to the state live on.
-    lives_on = decision.ending is None or (isinstance(decision.ending, Rejected) and not decision.events)
+    lives_on = decision.error is None or (isinstance(decision.error, Rejected) and not decision.events)
     live = entity.state if lives_on else None
     state = check_foldings(entity.entity_type, entity.stream, after.history, live, told(call))
     after = msgspec.structs.replace(after, ids=tuple(entity.ids), ids_made=entity.ids_made)

@@ -446,8 +446,8 @@ async def test_calls_that_end_while_they_are_looked_up_are_not_kept(
         await asyncio.sleep(0.03)
     [entity] = system.region.memory.here.values()
     assert entity.waiting
-    assert entity.keys is not None
-    assert set(entity.keys.known) <= {call.key for call in entity.waiting}
+    assert entity.gate.keys is not None
+    assert set(entity.gate.keys.known) <= {call.key for call in entity.waiting}
     await asyncio.gather(*calls, return_exceptions=True)
 
 

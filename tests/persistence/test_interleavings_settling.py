@@ -10,7 +10,7 @@ import pytest
 from actorkit import HandlerFailed, OutcomeUnknown, Unavailable
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.output_gate import OutputGate
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import SHARDS, answered_after, pause, two
 from tests.persistence.kit import (
@@ -39,17 +39,17 @@ async def test_a_crash_of_the_shell_settles_in_doubt_and_the_entity_goes_on(
     account = system.get(Account, "a")
     assert await account.put(1) == 1
     [before] = await journal.inner.status([shard_of("account/a", SHARDS)])
-    submit = Entity._submit
+    submit = OutputGate.commit
     crashes = ["a defect"]
 
-    def crash(entity: Entity, answer: Any, append: Any) -> None:
+    def crash(gate: OutputGate, answer: Any) -> None:
         if answer.call.args[0] == 10 and crashes:
             if when != "before its append is sent":
-                submit(entity, answer, append)
+                submit(gate, answer)
             raise ZeroDivisionError(crashes.pop())
-        submit(entity, answer, append)
+        submit(gate, answer)
 
-    monkeypatch.setattr(Entity, "_submit", crash)
+    monkeypatch.setattr(OutputGate, "commit", crash)
     gate = asyncio.Event()
     if when == "after it was stored":
         journal.script.append(answered_after(gate))

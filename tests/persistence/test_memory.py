@@ -32,7 +32,7 @@ def _nobody_collects() -> Iterator[None]:
 
 def activations(system: Any) -> dict[str, int]:
     """How many activations of each account there are, in memory or left behind, each with its actor and its state."""
-    services = system.region._services
+    services = system.region.services
     found = [each for each in gc.get_objects() if isinstance(each, Entity | Account)]
     entities = [each.pid.id for each in found if isinstance(each, Entity) and each.services is services]
     actors = [each.entity_id for each in found if isinstance(each, Account) and _services(each) is services]
@@ -227,16 +227,16 @@ class Parrot(PersistentActor[AccountState, Put], name="memory.parrot"):
 
 async def test_the_fingerprints_of_keys_are_bounded_for_each_entity_and_for_all(nodes: Nodes) -> None:
     system = await nodes.start(keys_in_memory=20, keys_of_all_max_bytes=400, passivate_after_s=10.0)
-    services = system.region._services
+    services = system.region.services
     for key in range(30):
         await system.get(Account, "busy").put.options(idempotency_key=f"{key}")(1)
-        assert services.keys_bytes == (4 * (key + 1) if key < 20 else 0)
+        assert services.memory.keys_bytes == (4 * (key + 1) if key < 20 else 0)
     for number in range(20):
         for key in [*range(10), *range(10)]:
             assert await system.get(Account, f"a{number}").put.options(idempotency_key=f"{key}")(1) == key + 1
-            assert 0 < services.keys_bytes <= 400
+            assert 0 < services.memory.keys_bytes <= 400
     await asyncio.sleep(15)
-    assert system.region.entities == services.states_bytes == services.keys_bytes == 0
+    assert system.region.entities == services.memory.states_bytes == services.memory.keys_bytes == 0
 
 
 @pytest.mark.verifies("P9")
@@ -247,7 +247,7 @@ async def test_an_idle_entity_keeps_no_replies_in_memory(nodes: Nodes) -> None:
         replies = await asyncio.gather(*(parrot.repeat.options(idempotency_key=f"{key}")(text) for key in range(50)))
         assert replies == [text] * 50
     [entity] = system.region.memory.here.values()
-    assert entity.keys.pending == entity.keys.known == {}
+    assert entity.gate.keys.pending == entity.gate.keys.known == {}
     assert await parrot.repeated() == 50
 
 
@@ -260,7 +260,7 @@ async def test_repeated_calls_read_no_more_large_replies_ahead_than_find_room(no
     held, find_key = [], journal.find_key
 
     async def watched(*arguments: Any, **how: Any) -> Any:
-        held.append(sum(map(len, entity.keys.known.values())))
+        held.append(sum(map(len, entity.gate.keys.known.values())))
         return await find_key(*arguments, **how)
 
     journal.find_key = watched
@@ -274,15 +274,15 @@ async def test_repeated_calls_read_no_more_large_replies_ahead_than_find_room(no
 async def test_what_queries_have_read_is_bounded_by_its_size_while_it_waits_for_commits(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, answers_max_bytes=100_000, deadline_default_s=20)
-    services, account = system.region._services, system.get(Account, "a")
+    services, account = system.region.services, system.get(Account, "a")
     await account.note("x" * 9_990)
-    assert services.answers_bytes == 0
+    assert services.memory.answers_bytes == 0
     journal.hold()
     put = start(account.put(1))
     await spin_until(lambda: journal.held)
     read = [start(outcome(account.notes())) for _ in range(20)]
     await turns()
-    assert 90_000 < services.answers_bytes <= 100_000
+    assert 90_000 < services.memory.answers_bytes <= 100_000
     assert [type(await each) for each in read[10:]] == [Overloaded] * 10
     # Another activation takes over what waits.
     boom = start(outcome(account.boom()))
@@ -291,4 +291,4 @@ async def test_what_queries_have_read_is_bounded_by_its_size_while_it_waits_for_
     assert isinstance(await boom, HandlerFailed)
     assert await put == 1
     assert [type(await each) for each in read[:10]] == [list] * 10
-    assert services.answers_bytes == 0
+    assert services.memory.answers_bytes == 0

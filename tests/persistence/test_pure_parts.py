@@ -19,7 +19,8 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, NewEvent, RunNote
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.persistence.output_gate import Answer, settle
+from actorkit.persistence.output_gate import Answer
+from actorkit.persistence.reconciliation import sort_answers
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 from tests.persistence.actors import Account
@@ -80,7 +81,7 @@ def test_what_is_settled_as_true_has_seen_only_what_is_stored_and_all_else_runs_
     line = Line(steps)
     calls = [answer.call for answer in line.answers]
     refused = [bool(answer.refused) for answer in line.answers]
-    true, again = settle(line.answers, line.sequence)
+    true, again = sort_answers(line.answers, line.sequence)
     settled = {answer.call: answer for answer in true}
     assert [*settled, *again] == calls, "each is in one of them, in order, and what runs again comes last"
     for number, (events, _, _) in enumerate(steps):
@@ -89,12 +90,12 @@ def test_what_is_settled_as_true_has_seen_only_what_is_stored_and_all_else_runs_
         if answer is None:
             assert not has_seen_only_truth or (events and not line.stored[number])
         elif refused[number]:
-            assert isinstance(answer.ending, HandlerFailed)
+            assert isinstance(answer.error, HandlerFailed)
             assert answer.durable
         else:
             assert has_seen_only_truth
             assert not events or line.stored[number]
-            assert answer.ending is None
+            assert answer.error is None
             assert answer.durable or not events
             assert answer.durable or answer.append is not None, "it is to be stored again"
 
@@ -106,7 +107,7 @@ def test_what_is_stored_again_brings_back_no_older_note_on_a_run(steps: list[tup
     for number, answer in enumerate(line.answers):
         assert answer.append is not None
         answer.append = msgspec.structs.replace(answer.append, run=RunNote("running", active=True, tries=number))
-    true, _ = settle(line.answers, line.sequence)
+    true, _ = sort_answers(line.answers, line.sequence)
     notes = [(answer.append.run, answer.durable) for answer in true if answer.append is not None]
     assert all(note == notes[-1][0] for note, durable in notes if not durable)
 
@@ -116,7 +117,7 @@ def test_a_call_of_which_only_a_part_is_stored_runs_again_once() -> None:
     line = Line([(1, False, Fate.STORED), (1, False, Fate.LOST), (1, False, Fate.STORED)])
     for answer in line.answers[1:]:
         answer.call = line.answers[0].call
-    true, again = settle(line.answers, line.sequence)
+    true, again = sort_answers(line.answers, line.sequence)
     assert true == [line.answers[0]]
     assert again == [line.answers[0].call]
 
@@ -125,7 +126,7 @@ def test_an_answer_that_repeats_an_outcome_which_the_journal_refuses_runs_again(
     line = Line([(0, True, Fate.REFUSED), (0, False, Fate.STORED), (1, False, Fate.STORED)])
     first, repeated, other = (answer.call for answer in line.answers)
     first.key = repeated.key = "k"
-    true, again = settle(line.answers, line.sequence)
+    true, again = sort_answers(line.answers, line.sequence)
     assert [answer.call for answer in true] == [first, other]
     assert again == [repeated]
 

@@ -303,14 +303,12 @@ async def test_a_message_that_has_nobody_to_pass_on_to_holds_up_those_behind_it(
     sender = system.get(Sender, "s")
     account = system.get(Account, "next")
     full = [True]
-    check_channel = system.region._services.check_channel
 
     def check(shard: int, sender: str, target: str) -> None:
         if full and target == "account/next":
             raise Overloaded("the lane", limit=3)
-        check_channel(shard, sender, target)
 
-    system.region._services.check_channel = check
+    system.region.subscribe(check_channel=check)
     await sender.send_all([("1", ""), ("2", "pass on"), ("3", ""), ("4", "pass on")])
     await asyncio.sleep(10)
     assert await received(system, 0) == ["1"]

@@ -14,10 +14,10 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.deduplication import ResentCalls
-from actorkit.persistence.entity import Entity
+from actorkit.persistence.fencing import Fences
 from actorkit.persistence.keys import Keys
-from actorkit.persistence.output_gate import Answer
+from actorkit.persistence.output_gate import Answer, OutputGate
+from actorkit.persistence.resent_calls import ResentCalls
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
@@ -85,21 +85,18 @@ class Switch(NamedTuple):
 
 
 def _answers_leave_at_once() -> list[Any]:
-    submit = Entity._submit
+    commit = OutputGate.commit
 
-    def submitted(self: Entity, answer: Answer, append: Any) -> None:
-        self.let_out(answer)
-        # What has left cannot leave again; the rest goes on as ever.
+    def committed(self: OutputGate, answer: Answer) -> None:
+        self.send(answer)
+        # The outputs must not leave a second time.
         answer.views, answer.snapshot = (), None
-        submit(self, answer, append)
+        commit(self, answer)
 
-    def answered(self: Entity, call: Any, reply: Any, ending: Any, size_bytes: int = 0) -> None:
-        self.let_out(Answer(call, reply, ending, 0))
+    def answered(self: OutputGate, call: Any, reply: Any, error: Any, sequence: int, size_bytes: int = 0) -> None:
+        self.send(Answer(call, reply, error, sequence))
 
-    return [
-        patch.object(Entity, "_submit", submitted),
-        patch.object(Entity, "answer_from_memory", answered),
-    ]
+    return [patch.object(OutputGate, "commit", committed), patch.object(OutputGate, "answer_from_memory", answered)]
 
 
 def _nothing_was_done_before() -> list[Any]:
@@ -166,12 +163,12 @@ def _undos_are_noted_afterwards() -> list[Any]:
 
 
 def _every_step_is_believed() -> list[Any]:
-    accepts = Entity._accepts_driver
+    admit = Fences.admit
 
-    def accepted(self: Entity, call: Any, shard: int, epoch: int) -> bool:
-        return call.key is not None or accepts(self, call, shard, epoch)
+    def admitted(self: Fences, call: Any, receiver: Any) -> bool:
+        return call.key is not None or admit(self, call, receiver)
 
-    return [patch.object(Entity, "_accepts_driver", accepted)]
+    return [patch.object(Fences, "admit", admitted)]
 
 
 _ANSWERS = frozenset({"A", "B", "C", "D", "F", "G", "I", "P2", "P3", "P10", "E"})

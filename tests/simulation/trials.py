@@ -148,7 +148,7 @@ class _Run(Capacity):
                     Reading(at_us, "appends queued", system.writer.queued),
                     Reading(at_us, "entities", system.region.entities),
                     Reading(at_us, "calls that wait", max((len(each.waiting or ()) for each in entities), default=0)),
-                    Reading(at_us, "gate", max((len(each.answers or ()) for each in entities), default=0)),
+                    Reading(at_us, "gate", max((len(each.gate.answers or ()) for each in entities), default=0)),
                     Reading(at_us, "deliveries", system.relay.under_way),
                     Reading(at_us, "runs", system.runner.under_way),
                 ]

@@ -256,5 +256,5 @@ class Client:
         if waiting is None:
             return
         self._chosen[waiting.call.pid] += 1
-        kind = OutcomeUnknown if waiting.call.handler.kind == "command" else Unavailable
+        kind = OutcomeUnknown if waiting.call.handler.kind.writes else Unavailable
         waiting.future.set_exception(kind(str(waiting.call.pid), "no reply arrived in time"))

@@ -1,0 +1,66 @@
+"""The entity types of limits and schedules, which every node serves whatever its program imports.
+
+Each is imported when it is first needed, so that other programs do not pay for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from actorkit.persistence.declaration import EntityType, entity_type_of
+
+__all__ = ["BUILT_IN_TYPES"]
+
+
+def _debouncer() -> type[Any]:
+    from actorkit.limits.debounce import Debouncer
+
+    return Debouncer
+
+
+def _limit() -> type[Any]:
+    from actorkit.limits.entity import LimitEntity
+
+    return LimitEntity
+
+
+def _schedule() -> type[Any]:
+    from actorkit.schedules.schedule import Schedule
+
+    return Schedule
+
+
+def _catalog() -> type[Any]:
+    from actorkit.schedules.declared import Catalog
+
+    return Catalog
+
+
+class _LazyTypes(Mapping[str, EntityType]):
+    """Entity types by name. Only reading a value imports its class."""
+
+    def __init__(self, loaders: Mapping[str, Callable[[], type[Any]]]) -> None:
+        self._loaders = loaders
+
+    def __getitem__(self, name: str) -> EntityType:
+        return entity_type_of(self._loaders[name]())
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._loaders
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._loaders)
+
+    def __len__(self) -> int:
+        return len(self._loaders)
+
+
+BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes(
+    {
+        "actorkit.debounce": _debouncer,
+        "actorkit.limit": _limit,
+        "actorkit.schedule": _schedule,
+        "actorkit.schedules": _catalog,
+    }
+)

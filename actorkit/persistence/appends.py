@@ -1,0 +1,59 @@
+"""Turn a decision into the ``Append`` that the journal stores."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from actorkit.errors import Rejected
+from actorkit.journal.protocols import Append, Lane
+from actorkit.persistence.decision import Decision
+from actorkit.persistence.ownership import ShardOwnership
+from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
+from actorkit.persistence.services import EntityServices
+
+__all__ = ["append_of", "with_new_position"]
+
+
+def append_of(decision: Decision, shard: ShardOwnership, services: EntityServices) -> Append:
+    """Return the append that stores a decision. Call it before the entity handles another call."""
+    entity, call, events, time_us = decision.entity, decision.call, decision.events, decision.time_us
+    schemas, stamp = services.schemas, services.stamps.next(time_us)
+    if decision.settles is not None or (call.key is None and not events):
+        # Nobody looks this outcome up: a message has no reply, and a command without a key or events is run again.
+        outcome = None
+    elif decision.error is None:
+        outcome = encode_outcome(b"" if call.key is None else call.digest, decision.encoded)
+    else:
+        assert isinstance(decision.error, Rejected)
+        outcome = encode_rejection(call.digest, decision.error)
+    if schemas.downcast:
+        schemas.check_downcast(entity.pid.type, events)
+    channels: tuple[Lane, ...] = ()
+    if decision.sends and (wall_us := services.clock.wall_us()) < time_us:
+        # The clock has been set back. Messages are due now, and must not wait until it reaches the entity's time.
+        channels = tuple({sending.target: Lane(sending.target, wall_us, 0) for sending in decision.sends}.values())
+    append = Append(
+        shard.number,
+        shard.epoch,
+        entity.stream,
+        entity.sequence - len(events),
+        tuple(events),
+        time_us,
+        metadata_of(call.command_id, call.handler.name, call.trace, stamp),
+        call.key,
+        outcome,
+        tuple(decision.sends) if decision.sends else (),
+        tuple(decision.reminders.values()) if decision.reminders else (),
+        decision.settles,
+        channels,
+        schemas.of(entity.pid.type, events) if schemas.unstored else (),
+    )
+    for attachment in decision.attachments:
+        append = attachment.add_to(append)
+    return append
+
+
+def with_new_position(append: Append, *, epoch: int, expected: int, time_us: int, stamp: int) -> Append:
+    """Return a lost append without events, changed so that it can be stored at the present end of its stream."""
+    metadata = encode_metadata(replace(decode_metadata(append.metadata), stamp=stamp))
+    return replace(append, epoch=epoch, expected=expected, time_us=time_us, metadata=metadata)
