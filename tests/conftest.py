@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Generator, Iterator
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
-from actorkit import PersistentActor
+from tests.support.entity_classes import classes_of
 from tests.support.postgres import PostgresServer, running_server
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
@@ -30,10 +29,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 item.add_marker("generated")
 
 
+def pytest_collection() -> None:
+    """Importing the tests makes little garbage, and searching for it takes a sixth of the time."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Keeps the imported modules and collected tests out of garbage collections, which then take milliseconds."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 @pytest.fixture(scope="session")
@@ -54,33 +59,8 @@ def logging_as_it_was() -> Iterator[None]:
         structlog.configure(**before)
 
 
-def _living(base: type[Any] = PersistentActor) -> list[type[Any]]:
-    return [each for cls in base.__subclasses__() for each in (cls, *_living(cls))]
-
-
-def _has_two_accounts() -> bool:
-    """Some tests have a class named like the ``Account`` of all, and one collection does not always free it."""
-    return sum(cls.entity_type is not None and cls.entity_type.name == "account" for cls in _living()) > 1
-
-
-_survivors: set[int] = set()
-"""The ids of the entity classes that the last collection left."""
-
-
-@pytest.fixture(autouse=True)
-def steady_entity_classes() -> Iterator[None]:
-    """Collects the entity classes that earlier tests defined, and keeps the remaining ones alive during the test.
-
-    A node takes all living classes for its program. A leftover class could share the name of a test's own class, and
-    one that was collected between two starts would turn a rollback into a new release.
-    """
-    if set(map(id, _living())) != _survivors or _has_two_accounts():
-        gc.collect()
-        if set(map(id, _living())) <= _survivors and not _has_two_accounts():
-            # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
-            gc.freeze()
-    kept = _living()
-    _survivors.clear()
-    _survivors.update(map(id, kept))
-    yield
-    kept.clear()
+@pytest.hookimpl(wrapper=True)  # not a fixture, because it must surround the fixtures of wider scopes too
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """A node's program consists of the entity classes that the test's file imports or defines."""
+    with classes_of(item.path):
+        return (yield)
