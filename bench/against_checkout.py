@@ -1,6 +1,6 @@
 """Commands per second of this tree against another checkout of actorkit.
 
-    git worktree add ../released 7f5fd7a
+    git worktree add ../released COMMIT
     python -m bench.against_checkout ../released [--postgres]
 
 Each measurement is a new process on a new journal, and the two trees are interleaved.

@@ -28,30 +28,31 @@ def section(results: dict[str, Any], images: Path, link: str = "images") -> str:
         return f"![{title}: total time against the {x_label}]({link}/{file})"
 
     parts = [
-        "## Snapshots and actors: actorkit, Ray and plain Python",
-        "A university report on event-sourced systems on Ray timed a bank against its snapshot interval (Figure 3), "
-        "and a shipping company against its number of actors (Figure 4). This section repeats both experiments with "
-        "the rules of `examples/bank` and `examples/shipping`. Times are in seconds, and lower is better.",
+        "# Snapshots and actors: actorkit, Ray and plain Python",
+        "Yudi Tan, Yichi Zhang and Justin Yang, *Exploring Large-Scale, Distributed Event-Sourced Systems in Ray* "
+        "(UC Berkeley, December 2020), timed a bank against its snapshot interval (Figure 3), and a shipping company "
+        "against its number of actors (Figure 4). This page repeats both experiments with the rules of `examples/bank` "
+        "and `examples/shipping`. Times are in seconds, and lower is better.",
         _outcome(results),
-        "### Figure 3: time against snapshot interval",
+        "## Figure 3: time against snapshot interval",
         figure(3, "bank", "snapshot interval (events)"),
         _totals(results["bank"], "interval"),
         "Short intervals need more snapshots and checks, and long intervals need a longer replay. Of the total "
         "time, the checks took these seconds:",
         _table(results["bank"], "interval", _times(results["bank"], "checks_s")),
         _published(results, "bank", "interval"),
-        "### Figure 4: time against the number of actors",
+        "## Figure 4: time against the number of actors",
         figure(4, "shipping", "number of actors"),
         _totals(results["shipping"], "actors"),
         _snapshots(results["shipping"]),
         _published(results, "shipping", "actors"),
-        "### One request at a time",
+        "## One request at a time",
         f"Here the bank's caller waits for each reply, so no commits can be combined. The run stores "
         f"{sizes['sequential_events']:,} events.",
         _totals(results["sequential"], "interval"),
-        "### How the three are measured",
+        "## How the three are measured",
         _method(results),
-        "### Our reading of the report",
+        "## Where the setup may differ from the report's",
         _reading(results),
     ]
     return "\n\n".join(parts) + "\n"
@@ -162,14 +163,14 @@ def _method(results: dict[str, Any]) -> str:
   actorkit node runs its entities on one. The rules need little computation, so the figures show the cost of calls and
   storage, not the gain from parallel work.
 
-To repeat this section alone, run `python -m bench.report --output report.json` in an environment with Ray.
+To repeat these measurements alone, run `python -m bench.report --output report.json` in an environment with Ray.
 `--rounds N` takes the median of several runs."""
 
 
 def _reading(results: dict[str, Any]) -> str:
     sizes, workload = results["sizes"], results["workload"]
     return f"""\
-We had a summary of the report, and neither its text nor its code. The summary gives the published totals, the numbers
+These programs follow a summary of the report, not its code. The summary gives the published totals, the numbers
 of events, the bank's {workload["accounts"]} accounts and random requests, a recovery and comparison after each
 snapshot, and shipping's {workload["ports"]} ports, four commands and snapshot interval. It does not say how the caller
 waited, or whether events were flushed to disk, so the published totals may measure different work.

@@ -12,9 +12,17 @@ from pathlib import Path
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 
-from docs._ext import api, cli, docstrings, links, metrics, settings
+from docs._ext import api, cli, docstrings, links, log_events, metrics, settings, verification
 
-_GENERATORS = {"api": api.markdown, "cli": cli.markdown, "metrics": metrics.markdown, "settings": settings.markdown}
+_GENERATORS = {
+    "api": api.markdown,
+    "cli": cli.markdown,
+    "faults": verification.faults_markdown,
+    "guarantees": verification.guarantees_markdown,
+    "log_events": log_events.markdown,
+    "metrics": metrics.markdown,
+    "settings": settings.markdown,
+}
 _GENERATED = re.compile(r"^<!-- generated: (\w+) -->$", re.MULTILINE)
 
 

@@ -9,7 +9,9 @@ from bench.compare.page import write_page
 
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     page = write_page(json.loads(RESULTS.read_text()), tmp_path)
-    assert page.read_text() == (ROOT / "docs" / "benchmarks.md").read_text(), "run: make compare COMPARE_ARGS=--render"
+    for written in (page, tmp_path / "benchmarks-ray.md"):
+        committed = ROOT / "docs" / written.name
+        assert written.read_text() == committed.read_text(), "run: make compare COMPARE_ARGS=--render"
     assert {file.name for file in (tmp_path / "images").iterdir()} <= {f.name for f in (ROOT / "docs/images").iterdir()}
 
 

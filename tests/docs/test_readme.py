@@ -24,8 +24,6 @@ SERVICE = (PROJECT / "examples" / "capacity_service" / "README.md").read_text()
 SHELL_BLOCKS = re.findall(r"^```sh\n(.*?)^```$", SERVICE, re.MULTILINE | re.DOTALL)
 PYTHON_BLOCKS = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 TUTORIAL = (PROJECT / "docs" / "tutorials" / "entities.md").read_text()
-TESTING = (PROJECT / "docs" / "how-to" / "testing.md").read_text()
-TESTING_BLOCKS = re.findall(r"^```python\n(.*?)^```$", TESTING, re.MULTILINE | re.DOTALL)
 WORKFLOW_BLOCKS = blocks("tutorials/workflows.md")
 TUTORIAL_BLOCKS = re.findall(r"^```python\n(.*?)^```$", TUTORIAL, re.MULTILINE | re.DOTALL)
 
@@ -91,30 +89,6 @@ def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_
     assert first == second == {"rejected": "the card was declined", "free": "98"}
 
 
-def test_the_testing_guide_is_a_test_module_that_passes(tmp_path: Path) -> None:
-    module = tmp_path / "test_guide.py"
-    pools, *tests = TESTING_BLOCKS
-    (tmp_path / "pools.py").write_text(pools)
-    module.write_text("\n\n".join(tests))
-    environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:asyncio", "-W", "error"]
-    for options in (["--golden-update"], ["--sim-runs=20"]):
-        run = [*command, *options, str(module)]
-        done = subprocess.run(run, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100)
-        assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_the_message_in_the_testing_guide_is_the_one_that_is_given(tmp_path: Path) -> None:
-    [shown] = re.findall(r"^```text\n(Pool/id .*?)^```$", TESTING, re.MULTILINE | re.DOTALL)
-    (tmp_path / "pools.py").write_text(TESTING_BLOCKS[0])
-    wrong = (
-        "from actorkit.testing import given; from pools import *; "
-        "given(Pool, Resized(10)).when(lambda pool: pool.reserve(3, 'order-7')).emits(Reserved('order-7', 4, 0))"
-    )
-    done = subprocess.run([sys.executable, "-c", wrong], cwd=tmp_path, capture_output=True, text=True, timeout=60)
-    assert shown in done.stderr
-
-
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
 async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Path) -> None:
     lines = [
@@ -134,11 +108,3 @@ async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Pat
     assert (made["remaining"], reserved["remaining"], described["remaining"]) == (8, 5, 5)
     assert shown["pools"][0]["remaining"] == 4
     assert decode_token(token) == ("gpu-a100", shown["pools"][0]["version"])
-
-
-def test_every_test_that_the_guarantees_name_exists() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (PROJECT / "docs" / "explanation" / "verification.md").read_text()))
-    sources = [*(PROJECT / "tests").rglob("test_*.py"), *(PROJECT / "actorkit" / "testing").rglob("*.py")]
-    existing = {name for path in sources for name in re.findall(r"def (test_\w+)\(", path.read_text())}
-    assert named
-    assert named <= existing

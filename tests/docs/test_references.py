@@ -10,21 +10,23 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
+import actorkit
 from actorkit import ActorSystem, SystemSettings
 from actorkit._util.retired_settings import retired_defaults
 from actorkit.cli.main import main
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
-from docs._ext import api, cli, metrics, settings
+from docs._ext import api, cli, log_events, metrics, settings, verification
+from tests.compatibility.history import COMMITS
 from tests.compatibility.inventory import PUBLIC_MODULES
 from tests.docs.pages import DOCS, PROJECT
 
 pytestmark = pytest.mark.slow
 
 PAGES = [PROJECT / "README.md", *PROJECT.glob("examples/*/README.md"), *DOCS.rglob("*.md")]
-CURRENT = {page: page.read_text() for page in PAGES if page.name != "upgrade-actorkit.md"}
-"""The upgrade guide is left out, because it names what was removed."""
+CURRENT = {page: page.read_text() for page in PAGES if not page.name.startswith("upgrade-")}
+"""The upgrade guides are left out, because they name what was removed."""
 
 
 def defaults(of):
@@ -63,6 +65,40 @@ def test_every_metric_is_listed():
     named = re.findall(r"`(actorkit_\w+)", CURRENT[DOCS / "how-to" / "monitor.md"])
     assert named
     assert [name for name in named if f"`{name}`" not in page] == []
+
+
+def test_every_log_event_is_listed():
+    page = log_events.markdown()
+    assert "| `workflow.held` | error | `run`, `why` | " in page
+    assert "| `leases.not_acquired` | warning | `why` | " in page, "named by the caller of a logging function"
+    assert "| `cluster.member_*` | debug, info, warning | " in page
+    named = re.findall(r"`([a-z]+\.[a-z_]+)`", CURRENT[DOCS / "how-to" / "troubleshooting.md"])
+    groups = {name.partition(".")[0] for name in log_events.meanings()}
+    assert {name for name in named if name.partition(".")[0] in groups} <= log_events.meanings().keys()
+
+
+def test_every_guarantee_has_tests_and_every_marker_a_guarantee():
+    marked = {claim for claim in verification.claims() if re.fullmatch(r"P\d+", claim)}
+    assert marked == verification.guarantees().keys()
+    assert "`test_a_newer_epoch_fences_the_older_one`" in verification.guarantees_markdown()
+    assert "| a full disk | `test_" in verification.faults_markdown()
+
+
+def test_every_test_that_the_page_on_verification_names_exists():
+    named = set(re.findall(r"`(test_\w+)`", CURRENT[DOCS / "explanation" / "verification.md"]))
+    sources = (path.read_text() for path in (PROJECT / "tests").rglob("test_*.py"))
+    assert named
+    assert named <= {name for source in sources for name in re.findall(r"def (test_\w+)\(", source)}
+
+
+def test_releases_are_named_by_version_and_installed_from_a_clone():
+    files = [*PROJECT.glob("*.md"), *PAGES, *(PROJECT / "actorkit").rglob("*.py")]
+    texts = {file: file.read_text() for file in files}
+    commits = "|".join(COMMITS.values())
+    assert {file.name for file, text in texts.items() if re.search(commits, text)} == {"upgrade-actorkit.md"}
+    assert [file.name for file, text in texts.items() if re.search(r"install '?actorkit\b", text)] == []
+    dated = re.findall(r"^## (\S+) \(\d{4}-\d\d-\d\d\)$", texts[PROJECT / "CHANGELOG.md"], re.MULTILINE)
+    assert {*COMMITS, actorkit.__version__} <= set(dated)
 
 
 def test_every_public_module_has_a_page(tmp_path):

@@ -15,6 +15,9 @@ import aiohttp
 import pytest
 
 from tests.processes.ports import free_port
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[2] / "docs" / "how-to" / "web-frameworks.md").read_text()
 TICKETS, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
@@ -67,6 +70,17 @@ async def test_four_workers_of_uvicorn_are_one_box_office(tmp_path: Path) -> Non
             assert (problem["type"], problem["detail"]) == ("/problems/sold-out", "all 100 seats are sold")
         async with session.post(f"/concerts/{'q' * 600}/tickets?buyer=eve") as response:
             assert response.status == 400
+
+
+async def test_uvicorn_reloads_a_changed_entity_and_keeps_its_events(tmp_path: Path) -> None:
+    (tmp_path / "tickets.py").write_text(TICKETS)
+    port = free_port()
+    command = ("-m", "uvicorn", "tickets:app", "--reload", "--timeout-graceful-shutdown", "2", "--port", str(port))
+    async with served(tmp_path, port, *command) as session:
+        assert await sold(session, 2) == [1, 2]
+        (tmp_path / "tickets.py").write_text(TICKETS.replace("return len(", "return 1000 + len("))
+        await until(lambda: (tmp_path / "log").read_text().count("startup complete") == 2, "the reload")
+        assert await sold(session, 1) == [1003]
 
 
 async def test_what_a_run_publishes_is_followed_as_server_sent_events_over_lost_connections(tmp_path: Path) -> None:

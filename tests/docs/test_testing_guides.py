@@ -1,0 +1,34 @@
+"""The code on the pages about testing passes as a test suite."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.docs.pages import blocks, save_files, shell
+
+pytestmark = pytest.mark.slow
+
+PAGES = ("testing", "test-on-virtual-time", "test-a-workflow", "test-a-cluster")
+
+
+def test_the_tests_on_the_pages_pass(tmp_path):
+    for page in PAGES:
+        assert all(block.startswith("# ") for block in blocks(f"how-to/{page}.md")), "each block names its file"
+        save_files(f"how-to/{page}.md", tmp_path)
+    command = "pytest -q -p no:cacheprovider -p no:asyncio -W error"
+    shell(f"{command} --golden-update test_pools.py", tmp_path)
+    assert " passed" in shell(f"{command} --sim-runs=20", tmp_path)
+
+
+def test_the_message_on_the_page_is_the_one_that_is_given(tmp_path):
+    [shown] = blocks("how-to/testing.md", "text")
+    save_files("how-to/testing.md", tmp_path)
+    wrong = (
+        "from actorkit.testing import given; from pools import *; "
+        "given(Pool, Resized(10)).when(lambda pool: pool.reserve(3, 'order-7')).emits(Reserved('order-7', 4, 0))"
+    )
+    done = subprocess.run([sys.executable, "-c", wrong], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert shown in done.stderr
