@@ -48,12 +48,14 @@ _KEEPALIVES: Final = {
     "keepalives_count": "tcp_keepalives_count",
     "tcp_user_timeout": "tcp_user_timeout",
 }
-"""The driver has no socket options, so the server's end of the connection sends the probes."""
+"""The server setting for each of libpq's keepalive parameters. asyncpg has no socket options, so the server's end of
+the connection sends the probes.
+"""
 _WITHOUT_EFFECT: Final = (
     *("keepalives", "client_encoding", "sslcompression", "load_balance_hosts", "max_protocol_version"),
     *("prepared_statement_cache_size", "statement_cache_size", "connection_limit", "pool_timeout", "supa"),
 )
-"""Hints of libpq, SQLAlchemy, Prisma and Supabase about things that this layer decides itself."""
+"""Parameters of libpq, SQLAlchemy, Prisma and Supabase that are ignored, because this client makes those choices."""
 _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "channel_binding": ("disable", "prefer", "require"),
     "gssencmode": ("disable", "prefer"),
@@ -67,7 +69,7 @@ _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"), ()),
 }
-"""The values of libpq's other parameters that can be honoured."""
+"""The supported values of libpq's remaining parameters. An empty tuple rejects the parameter altogether."""
 
 
 class Host(NamedTuple):
@@ -83,7 +85,7 @@ class Host(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Address:
-    """Everything that a URL says."""
+    """A parsed PostgreSQL URL: the hosts, the credentials and the connection parameters."""
 
     hosts: tuple[Host, ...]
     user: str | None
@@ -91,17 +93,17 @@ class Address:
     database: str | None
     schema: str | None
     read_only: bool
-    """Accept a standby, and write nothing."""
+    """True if the client only reads, so that the server may be a standby."""
     pooled: bool
-    """The URL says that it names a pooler. Poolers are also detected."""
+    """True if the URL has ``pgbouncer=true``. A session also detects a pooler without this flag."""
     channel_binding: bool
     connect_timeout_s: float | None
     driver: Mapping[str, str] = field(repr=False)
-    """The parameters that asyncpg implements."""
+    """The URL's parameters that are passed on to asyncpg, such as ``sslmode``."""
     startup: Mapping[str, str] = field(repr=False)
-    """The parameters of the start-up message."""
+    """The server settings that are sent when connecting, such as ``application_name``."""
     keepalives: Mapping[str, str]
-    """Settings for the server's end of a direct connection."""
+    """The TCP keepalive settings for the server's end of a direct connection."""
 
     @property
     def place(self) -> str:
@@ -110,7 +112,7 @@ class Address:
 
 
 def check_schema_name(name: str) -> str:
-    """Returns the name, or raises ``ConfigurationError`` if PostgreSQL cannot have such a schema."""
+    """Return the name, or raise ``ConfigurationError`` if PostgreSQL cannot have such a schema."""
     size = len(name.encode(errors="replace"))
     if not 0 < size <= _NAME_MAX_BYTES or "\0" in name or name.startswith("pg_") or name == "$user":
         raise ConfigurationError(
@@ -120,7 +122,9 @@ def check_schema_name(name: str) -> str:
 
 
 def parse_address(url: str, environment: Mapping[str, str] = os.environ) -> Address:
-    """Raises ``ConfigurationError`` for a malformed URL, or a parameter that cannot be honoured."""
+    """Parse a URL or a connection string. Raise ``ConfigurationError`` if it is malformed or has an unsupported
+    parameter.
+    """
     found = postgres_body(url)
     if found is None:
         raise ConfigurationError("This is not a PostgreSQL URL. Use the form postgresql://user@host/database.")
@@ -177,7 +181,7 @@ def _of_pairs(text: str) -> dict[str, str]:
 
 
 def _of_url(body: str) -> dict[str, str]:
-    """Parses what follows ``://``. As in libpq, ``?``, ``#`` and brackets in a password need no escaping."""
+    """Parse the part of a URL after ``://``. As in libpq, ``?``, ``#`` and brackets in a password need no escaping."""
     credentials, rest = _split_credentials(body)
     location, _, query = rest.partition("?")
     places, _, database = location.partition("/")
@@ -238,7 +242,7 @@ def _hosts(given: dict[str, str]) -> tuple[Host, ...]:
 
 
 def _check_values(given: dict[str, str]) -> None:
-    """Removes the parameters that need no action."""
+    """Remove the parameters that need no action from ``given``, and reject unsupported values."""
     for name in _WITHOUT_EFFECT:
         given.pop(name, None)
     for name, supported in _ONLY.items():

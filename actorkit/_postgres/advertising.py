@@ -16,7 +16,7 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 async def local_host(host: Host, server: str | None, *, timeout_s: float) -> str:
-    """The local end of a connection to ``host``.
+    """Return this machine's IP address on a connection to ``host``.
 
     If ``host`` is on this machine, it may be a pooler or a proxy for a remote server. Then the route to ``server``, the
     address that the server reports for itself, decides.
@@ -30,7 +30,7 @@ async def local_host(host: Host, server: str | None, *, timeout_s: float) -> str
 
 
 async def _local_end(host: Host, timeout_s: float) -> str | None:
-    """asyncpg does not expose its socket, so this opens a connection that sends nothing."""
+    """Return the local address of a new, empty TCP connection to ``host``. asyncpg does not expose its own socket."""
     if host.name is not None and not host.name.startswith("/"):
         with suppress(OSError):
             async with asyncio.timeout(timeout_s):

@@ -1,4 +1,4 @@
-"""asyncpg, which has no type annotations, and the classes of its errors."""
+"""A typed facade for asyncpg, which has no annotations: its error classes in groups, and quoting for SQL."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MISTAKES: Final[tuple[type[Exception], ...]] = (
     asyncpg.InvalidAuthorizationSpecificationError,
     asyncpg.InsufficientPrivilegeError,
 )
-"""Errors that last until somebody changes the configuration."""
+"""Errors that a retry cannot fix, because the URL, the role or its privileges must change."""
 FAILURES: Final[tuple[type[Exception], ...]] = (
     OSError,
     asyncpg.PostgresError,
@@ -29,15 +29,15 @@ FAILURES: Final[tuple[type[Exception], ...]] = (
 
 
 def described(error: BaseException) -> str:
-    """The text and the class of an error."""
+    """Return an error's message and class name, for use in another error's message."""
     return f"{str(error) or 'no answer in time'} ({type(error).__name__})"
 
 
 def identifier(name: str) -> str:
-    """Quotes a name for SQL."""
+    """Quote a name for SQL."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:
-    """Quotes a text for SQL, whatever ``standard_conforming_strings`` is."""
+    """Quote a string for SQL, in a form that does not depend on ``standard_conforming_strings``."""
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"

@@ -9,15 +9,18 @@ from typing import Final, TypeAlias
 __all__ = ["PasswordSource", "postgres_body"]
 
 PasswordSource: TypeAlias = Callable[[], str | Awaitable[str]]
-"""Returns the password for a new connection. A plain function runs in a thread, so it may block."""
+"""A function that returns the password for a new connection. A plain function runs in a thread, so it may block."""
 
 _URL: Final = re.compile(r"(?:jdbc:)?postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 _PAIRS: Final = re.compile(r"(?:^|\s)(?:host|hostaddr|port|dbname|user|service)\s*=")
 
 
 def postgres_body(text: str) -> tuple[bool, str] | None:
-    """Returns whether the text is a URL (else it is ``key=value``) and the text without its scheme; ``None`` if it
-    does not name a PostgreSQL database. Surrounding white space and quotes, as from an ``.env`` file, are ignored."""
+    """Return whether the text is a URL rather than ``key=value`` pairs, and the text without its scheme.
+
+    Return ``None`` if the text does not name a PostgreSQL database. Surrounding white space and quotes, as from an
+    ``.env`` file, are ignored.
+    """
     text = text.strip()
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         text = text[1:-1]

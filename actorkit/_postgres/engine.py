@@ -21,31 +21,28 @@ from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.pool import Pool
 from actorkit._postgres.servers import Servers
 from actorkit._postgres.session import Session, failed_check
+from actorkit._postgres.settings import Timeouts
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["create_engine"]
 
 _SIZE: Final = 2
 _MOST: Final = 15
 _PATIENCE_S: Final = 0.25
-"""The time that a caller waits for one of ``_SIZE`` connections before another is opened, up to ``_MOST``."""
+"""How long a caller waits for one of ``_SIZE`` connections before another is opened, up to ``_MOST``."""
 _WAIT_MAX_S: Final = 30.0
 _BACKEND: Final = """
     SELECT CASE WHEN wait_event = 'ClientRead' AND query NOT ILIKE 'copy%'
             AND state_change < clock_timestamp() - make_interval(secs => $3)
         THEN NOT pg_terminate_backend(pid) ELSE true END
     FROM pg_stat_activity WHERE pid = $1 AND CASE WHEN $4 THEN xact_start = $2 ELSE backend_start <= $2 END"""
-"""True if a server process is still working. One that waits for a client who waits for it is ended, with its locks."""
+"""Returns true if a server process is still working. If the process is waiting for its client, which is waiting for it,
+a message was lost: the query then terminates the process, to free its locks.
+"""
 
 
-def create_engine(
-    url: str,
-    *,
-    password: PasswordSource | None = None,
-    settings: PostgresSettings = PostgresSettings(),  # noqa: B008 - frozen
-) -> AsyncEngine:
-    """Makes an engine for a URL like a journal's. With ``?schema=name``, its tables are in that schema.
+def create_engine(url: str, *, settings: Timeouts, password: PasswordSource | None = None) -> AsyncEngine:
+    """Create an engine for a URL like a journal's. With ``?schema=name``, its tables are in that schema.
 
     Connecting raises ``ConnectionError``; before the first success also ``ConfigurationError``.
     """
@@ -77,7 +74,7 @@ def create_engine(
 
 
 class _Watched:
-    """Stands for an object of asyncpg, and puts each of its coroutines under the time limit of a loan."""
+    """A proxy for an asyncpg object that runs each of the object's coroutines under ``_Loan.watch``."""
 
     def __init__(self, loan: _Loan, inner: Any) -> None:
         self._loan = loan
@@ -113,13 +110,13 @@ class _Transaction(_Watched):
 
 
 class _Loan(_Watched):
-    """Looks like an asyncpg connection. Closing it returns the session to the pool.
+    """A borrowed session with the interface of an asyncpg connection. Closing it returns the session to the pool.
 
-    A user's query may take long. So a call that has no answer in time is not given up at once: another connection asks
-    the server whether it is still working on it.
+    A user's query may take long. So a call that is not answered in time is not abandoned at once: a second connection
+    asks the server whether it is still working on the call.
     """
 
-    def __init__(self, pool: Pool, session: Session, settings: PostgresSettings) -> None:
+    def __init__(self, pool: Pool, session: Session, settings: Timeouts) -> None:
         super().__init__(self, session.raw)
         self._pool = pool
         self._session = session

@@ -13,8 +13,8 @@ import structlog
 from actorkit._postgres.driver import FAILURES
 from actorkit._postgres.servers import Servers
 from actorkit._postgres.session import Session
+from actorkit._postgres.settings import Timeouts
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["Pool"]
 
@@ -22,26 +22,29 @@ _log = structlog.get_logger("actorkit.journal")
 
 _TICK_S: Final = 0.5
 _RETRY_S: Final = 1.0
-"""The pause after the server has refused an additional connection."""
+"""The pause before the pool tries to grow again, after the server has rejected an additional connection."""
 _SURVEY_S: Final = 5.0
 _SUSPECT_S: Final = 1.0
-"""While a session has been in use for longer than this, the other hosts are surveyed at every tick."""
+"""While any session has been in use for longer than this, the pool checks the other hosts for a fail-over at every
+tick.
+"""
 
 
 class Pool:
-    """Opens up to ``size`` sessions on demand, and up to ``most`` for callers who have waited too long.
+    """A pool that opens up to ``size`` sessions on demand, and up to ``most`` for callers that have waited too long.
 
-    If the server refuses another connection, callers wait for the ones that are open. Callers bound their own number.
+    If the server rejects another connection, callers wait for the open ones. The pool does not limit the number of
+    waiting callers, so they must.
     """
 
-    def __init__(self, servers: Servers, settings: PostgresSettings, *, size: int, most: int) -> None:
+    def __init__(self, servers: Servers, settings: Timeouts, *, size: int, most: int) -> None:
         self.servers = servers
         self.is_closed = False
         self._settings = settings
         self._size = size
         self._most = most
         self._since_s: dict[Session, float] = {}
-        """All sessions, oldest first, with the time at which each was last taken or given back."""
+        """All sessions, oldest first, with the time at which each was last taken or returned."""
         self._idle: set[Session] = set()
         self._waiters: deque[asyncio.Future[Session]] = deque()
         self._opening: set[asyncio.Task[None]] = set()
@@ -50,18 +53,19 @@ class Pool:
         self._timer: asyncio.TimerHandle | None = None
         self._retry_s = 0.0
         self._surveyed_s = 0.0
-        self._refusal = ""
+        self._last_rejection = ""
         servers.on_change = self._drop_replaced
 
     async def take(self, *, urgent: bool = False, patience_s: float | None = None, limit_s: float = 0.0) -> Session:
-        """Returns a session for the caller alone. Raises what ``Servers.connect`` raises.
+        """Return a session for the caller's exclusive use. Raises the errors of ``Servers.connect``.
 
-        An urgent caller is served first. After ``patience_s`` the pool may grow beyond its size.
+        An urgent caller is served first. After ``patience_s`` the pool may grow beyond its size. The wait ends after
+        ``limit_s``, or by default after ``answer_timeout_s``.
         """
         if self.is_closed:
             raise JournalUnavailable(f"The journal at {self.servers.place} is not open.")
         loop = asyncio.get_running_loop()
-        # The oldest first, so that the others become idle.
+        # Prefer the oldest session, so that the others stay idle and are closed.
         while self._idle:
             session = next(each for each in self._since_s if each in self._idle)
             if not session.raw.is_closed():
@@ -92,7 +96,7 @@ class Pool:
                 impatience.cancel()
 
     def give_back(self, session: Session) -> None:
-        """Makes a session available to the next caller."""
+        """Make a session available to the next caller, or close it if its server has been replaced."""
         if session not in self._since_s or session.raw.is_closed() or not self.servers.is_current(session):
             self.drop(session)
             return
@@ -104,7 +108,7 @@ class Pool:
         self._idle.add(session)
 
     def drop(self, session: Session, *, gracefully: bool = False) -> None:
-        """Closes a session. A graceful close also cancels the statement that its caller has abandoned."""
+        """Close a session. A graceful close also cancels the statement that its caller has abandoned."""
         if gracefully:
             _spawn(self._closing, self._close_gracefully(session))
         else:
@@ -114,12 +118,12 @@ class Pool:
         self._grow(self._size)
 
     def drop_idle(self) -> None:
-        """Closes the idle sessions, because a fault of one session probably affects them too."""
+        """Close the idle sessions, because a fault of one session probably affects them too."""
         for session in list(self._idle):
             self.drop(session)
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Closes the sessions that nobody uses, and stops background work. Returns the tasks that are still ending."""
+        """Close the idle sessions and stop background work. Return the cancelled tasks, which may still be running."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -131,7 +135,7 @@ class Pool:
         return tasks
 
     async def close(self) -> None:
-        """Closes all sessions for good, also those in use."""
+        """Close the pool permanently, including the sessions that are in use."""
         self.is_closed = True
         await asyncio.gather(*map(self._close_gracefully, self._forget_idle()))
         ending = self.stop()
@@ -174,9 +178,9 @@ class Pool:
         except Exception as error:  # noqa: BLE001 - passed on to the callers who wait
             self._retry_s = loop.time() + _RETRY_S
             if self._since_s:
-                if str(error) != self._refusal:
+                if str(error) != self._last_rejection:
                     _log.warning("journal.connection_refused", why=str(error), hint="the open connections are shared")
-                self._refusal = str(error)
+                self._last_rejection = str(error)
             elif len(self._opening) == 1:
                 self._fail_waiters(error)
             return

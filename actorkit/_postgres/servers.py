@@ -1,7 +1,8 @@
-"""Finds the one server to use among the hosts of a URL.
+"""Finds the current primary among the hosts of a URL.
 
-All hosts are asked at once: one may be gone without a word, and one may be a former primary that does not know that a
-standby has replaced it. The newest timeline wins. If two writable servers cannot be ordered, neither is used.
+All hosts are contacted at once, because one may have vanished without closing its connections, and one may be a former
+primary that does not know that a standby has replaced it. The newest timeline wins. If two writable servers cannot be
+ordered, neither is used.
 """
 
 from __future__ import annotations
@@ -19,18 +20,20 @@ from actorkit._postgres.address import Address, Host
 from actorkit._postgres.driver import FAILURES, MISTAKES, asyncpg, described, identifier
 from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.session import STARTED_US, Session, open_session
+from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.succession import Sighting, Succession
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["Servers"]
 
 _log = structlog.get_logger("actorkit.journal")
 
 _OTHERS_S: Final = 0.25
-"""The least time that the other hosts have to answer once one has."""
+"""The minimum time that the other hosts get to answer, once one host has answered."""
 _ASK_AGAIN_S: Final = 0.5
-"""A host that has refused is asked again while another one is silent: it may be promoted at any moment."""
+"""The pause before a host that rejected the connection is tried again, while another host has not answered. It may be
+promoted at any moment.
+"""
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
 _RECORD: Final = """
@@ -43,16 +46,16 @@ _LOCK_SHARDS: Final = """
 
 
 class Servers:
-    """Opens sessions on the current server. ``schema`` is the journal's, or ``None`` for the tables of projections."""
+    """Opens sessions on the current primary. ``schema`` names a journal's schema, or is ``None`` for other tables."""
 
     def __init__(
-        self, address: Address, schema: str | None, settings: PostgresSettings, password: PasswordSource | None = None
+        self, address: Address, schema: str | None, settings: Timeouts, password: PasswordSource | None = None
     ) -> None:
         self.address = address
         self.place = address.place
         self.succession = Succession()
         self.on_change: Callable[[], None] = lambda: None
-        """Called when open sessions may have stopped being current."""
+        """Called when the current server may have changed, so that the pool can close its outdated sessions."""
         self._schema = schema
         self._settings = settings
         self._password = password
@@ -66,14 +69,14 @@ class Servers:
         """True while two servers may be writable."""
 
     def is_current(self, session: Session) -> bool:
-        """False if the session's server has been replaced or has a rival."""
+        """Return false if the session's server has been replaced, or if a second server is writable too."""
         current = self.succession.current
         if self.address.read_only:
             return True
         return not self._contested and current is not None and session.started_us == current.started_us
 
     async def connect(self) -> Session:
-        """Opens a session. Raises ``JournalUnavailable``; before the first success also ``ConfigurationError``."""
+        """Open a session. Raises ``JournalUnavailable``; before the first success also ``ConfigurationError``."""
         found: dict[Host, Session] = {}
         chosen: Session | None = None
         try:
@@ -91,7 +94,7 @@ class Servers:
                     session.raw.terminate()
 
     async def _visit_all(self, found: dict[Host, Session]) -> None:
-        """Fills ``found`` with at least one session, or raises."""
+        """Connect to all hosts at once, and put their sessions in ``found``. Raise if no host is usable."""
         hosts, loop = self.address.hosts, asyncio.get_running_loop()
         errors: dict[Host, Exception] = {}
         progress = asyncio.Event()
@@ -122,7 +125,7 @@ class Servers:
         if not found:
             if len(hosts) == 1:
                 raise errors[hosts[0]]
-            # Other hosts may yet come back where one is set up wrongly.
+            # One misconfigured host is not final, because the other hosts may come back.
             is_final = all(isinstance(error, ConfigurationError) for error in errors.values())
             reasons = "; ".join(f"{host}{str(errors[host]).removeprefix(self.place)}" for host in hosts)
             raise (ConfigurationError if is_final else JournalUnavailable)(
@@ -161,7 +164,7 @@ class Servers:
         self.on_change()
 
     async def survey(self) -> None:
-        """Looks for a successor or a rival of the current server. Open connections would never notice one."""
+        """Check whether another host has become writable, which connections to the current server cannot reveal."""
 
         async def look_at(host: Host) -> None:
             try:
@@ -183,7 +186,7 @@ class Servers:
             await asyncio.gather(*(look_at(host) for host in self.address.hosts if host != self.host))
 
     async def _visit(self, host: Host) -> Session:
-        """Connects to one host and identifies its server."""
+        """Connect to one host and identify its server."""
         session: Session | None = None
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -238,24 +241,26 @@ class Servers:
                 return seen
             rows = await session.run("SELECT name, value, (SELECT secret FROM secret) FROM meta", ())
         except asyncpg.SyntaxOrAccessError:
-            # Opening the journal says what exactly is missing.
+            # Opening the journal reports which table or privilege is missing.
             return seen
         if not rows or rows[0][2] is None:
             return seen
         return replace(seen, table=exists[0], secret=rows[0][2], meta={row[0]: row[1] for row in rows})
 
     async def refresh(self, session: Session) -> Sighting:
-        """Reads the journal's identity again, after it may have been created."""
+        """Read the journal's identity again, because the session may have just created the journal."""
         seen = self._seen[session] = await self._with_journal(session, self._seen[session])
         self._adopt(session)
         return seen
 
-    def must_arrive(self, session: Session) -> bool:
-        """True if ``arrive`` has to come before the session's next write."""
+    def must_record_location(self, session: Session) -> bool:
+        """Return whether ``record_location`` must be called before the session's next write."""
         return not self._seen[session].is_recorded
 
-    async def arrive(self, session: Session) -> None:
-        """Records that the journal lives on this server, and raises its epochs if it has moved. See ``succession``."""
+    async def record_location(self, session: Session) -> None:
+        """Record in ``meta`` that the journal is on this server, and raise its epochs if it has moved. See
+        ``succession``.
+        """
         raw, transaction = session.raw, await session.begin()
         await raw.execute("SELECT FROM meta WHERE name = 'generation' FOR UPDATE")
         seen = replace(self._seen[session], meta=dict(await raw.fetch("SELECT name, value FROM meta")))
@@ -263,7 +268,7 @@ class Servers:
         floor = 0
         if not seen.is_recorded:
             epoch_max, now_us = await raw.fetchrow(_LOCK_SHARDS)
-            rows, floor = self.succession.arrival(seen, now_us=now_us, epoch_max=epoch_max or 0)
+            rows, floor = self.succession.plan_location(seen, now_us=now_us, epoch_max=epoch_max or 0)
             await raw.execute(_RECORD, list(rows), list(rows.values()))
             if floor:
                 await raw.execute(_RAISE_EPOCHS, floor)
@@ -276,7 +281,7 @@ class Servers:
 
 
 async def _if_revealed(session: Session, query: str) -> int:
-    """The result of a query that some services forbid or do not implement; 0 on those."""
+    """Return the number that a query gives, or 0 on a hosted service that forbids or lacks the query's function."""
     try:
         # Behind a pooler, the answer may come from another server.
         started_us, value = await session.raw.fetchrow(f"SELECT {STARTED_US}, ({query})")

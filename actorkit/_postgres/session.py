@@ -7,7 +7,7 @@ checks that the server is still the one that was identified, and no statement ha
 A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies
 the settings and makes the checks before anything else runs, so that the statement takes one round trip behind a pooler
 too; such a statement must qualify its own names. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
-A parameter written as ``$4{packed_records}`` is sent in binary form; see the module ``packing``.
+A parameter written as ``$4{packed_records}`` is sent in binary form; see the module ``packed``.
 """
 
 from __future__ import annotations
@@ -20,27 +20,31 @@ from urllib.parse import urlencode
 
 import structlog
 
+from actorkit._postgres import packed
 from actorkit._postgres.address import Address, Host
 from actorkit._postgres.driver import FAILURES, Connection, asyncpg, identifier, literal
 from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.tls import context_of
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.postgres import packing
-from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_check", "open_session"]
 
 _log = structlog.get_logger("actorkit.journal")
 
 STARTED_US: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
-"""Identifies a running server. A primary keeps its timeline until it is started again."""
+"""An SQL expression for the server's start time, which identifies a running server. A primary keeps its timeline until
+it is restarted.
+"""
 _PROBE: Final = f"""
     SELECT pg_backend_pid() AS pid, {STARTED_US} AS started_us, statement_timestamp() AS now,
         NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable,
         current_setting('transaction_isolation') AS isolation, current_setting('fsync') = 'on' AS fsync"""
 
 CONFIRM_SQLSTATE: Final = "AK001"
-"""The code of the notice by which a journal asks for a standby's confirmation. See ``standby``."""
+"""The code of the notice by which the server asks the client to confirm that a standby has the commit. See
+``actorkit.journal.postgres.standby``.
+"""
 _CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
 
 _CHANGED: Final = "actorkit.server_changed"
@@ -49,7 +53,7 @@ NOT_DURABLE: Final = {
     "actorkit.no_wal_senders": "synchronous_standby_names is set, but with max_wal_senders = 0 the server "
     "does not wait for a standby. Correct one of the two settings",
 }
-"""The checks of server-wide settings, which a session cannot override."""
+"""The error text for each failed check of a server-wide durability setting, which a session cannot override."""
 
 _JOURNAL_SETTINGS: Final = {
     # The only sign that a commit has stopped waiting for the standby is a warning.
@@ -62,34 +66,36 @@ _JOURNAL_SETTINGS: Final = {
     "enable_indexscan": "on",
     "enable_nestloop": "on",
     "jit": "off",
-    # The client has the time limit.
+    # The client enforces the time limit.
     "statement_timeout": "0",
 }
 _SYNCHRONOUS: Final = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
 _KEEPALIVES: Final = {"tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
-"""The server releases the locks of a vanished client after 25 s, not after the system's two hours."""
+"""With these settings the server frees the locks of a vanished client after 25 s, instead of the usual two hours."""
 
 
 def failed_check(error: Exception) -> str | None:
-    """The name of the check that a statement has failed, if that is what the error means. Nothing was changed."""
+    """Return the name of the guard's check that caused this error, or ``None``. A failed check changes no data."""
     if isinstance(error, asyncpg.UndefinedObjectError):
         return next((name for name in (_CHANGED, *NOT_DURABLE) if name in str(error)), None)
     return None
 
 
 class Session:
-    """A connection and what is known about its server. It runs one statement at a time."""
+    """One connection, with the identity of its server and its prepared statements. It runs one statement at a time."""
 
     def __init__(self, raw: Connection, host: Host, probe: Mapping[str, Any], *, pooled: bool) -> None:
         self.raw = raw
         self.host = host
         self.pooled: bool = pooled or probe["pid"] != raw.get_server_pid()
-        """A pooler hands out a process id of its own. Its mode cannot be seen, so transaction mode is assumed."""
+        """True behind a pooler, which is detected by its different process id. Transaction pooling is assumed, because
+        the mode is not visible.
+        """
         self.started_us: int = probe["started_us"]
         self.writable: bool = probe["writable"]
         self.fsync: bool = probe["fsync"]
         self.backend: tuple[int, Any] = probe["pid"], probe["now"]
-        """The server process of a direct connection, and a time at which it was already running."""
+        """The id of a direct connection's server process, and a time at which that process was already running."""
         self.standby_skipped = False
         """True once a commit has stopped waiting for the synchronous standby."""
         self.must_confirm = False
@@ -102,8 +108,8 @@ class Session:
         self._statements: dict[str, Any] = {}
         raw.add_log_listener(self._on_notice)
 
-    async def configure_for_journal(self, address: Address, schema: str, settings: PostgresSettings) -> None:
-        """Applies the settings that the journal relies on."""
+    async def configure_for_journal(self, address: Address, schema: str, settings: Timeouts) -> None:
+        """Apply the session settings that a journal's statements rely on."""
         values = _JOURNAL_SETTINGS | {
             # Temporary tables come last: behind a pooler, other programs may have left some.
             "search_path": f"{identifier(schema)}, pg_temp",
@@ -119,7 +125,9 @@ class Session:
         await self._configure(address, {name: literal(value) for name, value in values.items()}, _SYNCHRONOUS)
 
     async def configure_for_tables(self, address: Address) -> None:
-        """Leaves the role's settings as they are, since users run their own queries on such connections."""
+        """Set only the schema and the keepalives. The role's other settings stay, because users run their own queries
+        here.
+        """
         await self._configure(address, {"search_path": literal(identifier(address.schema))} if address.schema else {})
 
     async def _configure(self, address: Address, values: dict[str, str], synchronous: str = "") -> None:
@@ -134,7 +142,7 @@ class Session:
             await self.raw.execute(f"SELECT {', '.join(calls)}")
 
     def expect(self, *, table: int, fsync: bool) -> None:
-        """Makes guarded statements check that the table ``meta`` has this OID and that commits are durable."""
+        """Make guarded statements check that the table ``meta`` has this OID, and that commits are durable."""
         same = f"to_regclass({literal(f'{self._schema}.meta')})::oid = {table}"
         if self.pooled:
             same += " AND current_setting('transaction_isolation') = 'read committed'"
@@ -149,7 +157,7 @@ class Session:
         self._guard = f"(SELECT {' || '.join(filter(None, [self.local_settings, _check(checks)]))}) IS NOT NULL"
 
     async def run(self, statement: str, arguments: Sequence[object]) -> list[Any]:
-        """Runs a statement as a transaction of its own, and returns its rows. Raises asyncpg's errors."""
+        """Run a statement as a transaction of its own, and return its rows. Raises asyncpg's errors."""
         prepared = self._statements.get(statement)
         rows: list[Any]
         if prepared is not None and (not self.pooled or (self._read_committed and "{guard}" in statement)):
@@ -169,9 +177,11 @@ class Session:
         return rows
 
     async def prepared(self, statement: str) -> Any:
-        """Prepares one of the library's own statements, once. An unnamed one is sent again with each execution."""
+        """Return the prepared form of a statement, preparing it on first use. Behind a pooler it has no name, and is
+        sent again with each execution.
+        """
         if statement not in self._statements:
-            self._statements[statement] = await packing.prepare(self.raw, statement, self._schema, self._prepare)
+            self._statements[statement] = await packed.prepare(self.raw, statement, self._schema, self._prepare)
         return self._statements[statement]
 
     async def _prepare(self, text: str) -> Any:
@@ -180,7 +190,7 @@ class Session:
         return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{len(self._statements)}")
 
     async def begin(self) -> Any:
-        """Starts a transaction with the session's settings, and returns it for ``commit``."""
+        """Start a transaction with the session's settings, and return it for ``commit``."""
         transaction = self.raw.transaction(isolation="read_committed")
         await transaction.start()
         if self.pooled:
@@ -188,7 +198,7 @@ class Session:
         return transaction
 
     async def confirm(self) -> None:
-        """Sets ``standby_skipped`` unless a synchronous standby is known to have the last commit."""
+        """Ask whether a synchronous standby has the last commit, and set ``standby_skipped`` unless it has."""
         self.must_confirm = False
         try:
             ((confirmed,),) = await self.run(_CONFIRM, ())
@@ -198,14 +208,14 @@ class Session:
 
     def _on_notice(self, connection: Connection, notice: Any) -> None:
         self.must_confirm |= notice.sqlstate == CONFIRM_SQLSTATE
-        # The text may be in any language, and the code is that of all warnings.
+        # Identify this warning by its source: its text may be in any language, and all warnings share its SQLSTATE.
         if notice.server_source_function == "SyncRepWaitForLSN":
             self.standby_skipped = True
             _log.warning("journal.standby_not_waited_for", notice=str(notice))
 
 
 def _check(conditions: Mapping[str, str]) -> str:
-    """An SQL expression that raises an error with the name of the first condition that does not hold.
+    """Return an SQL expression that raises an error with the name of the first condition that does not hold.
 
     Plain SQL has no ``RAISE``, and the role may be unable to create a function. Reading an unknown setting does it.
     """
@@ -214,7 +224,7 @@ def _check(conditions: Mapping[str, str]) -> str:
 
 
 async def open_session(address: Address, host: Host, source: PasswordSource | None) -> Session:
-    """Connects to one host. The caller sets the time limit and translates asyncpg's errors."""
+    """Connect to one host. The caller sets the time limit and translates asyncpg's errors."""
     password = address.password if source is None else await _password_from(source, address)
     try:
         context = await context_of(address, host, password)

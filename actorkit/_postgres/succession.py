@@ -1,8 +1,9 @@
 """Decides whether a journal has moved to another server, and which of two servers is the successor. Does no I/O.
 
-A promoted standby or a restored dump may lack the last writes, including the last epochs that were handed out. So the
-journal records in ``meta`` where it lives. The first node that writes to it elsewhere raises all epochs to the server's
-clock in microseconds, which is above any epoch that a lost write can have had, and raises the generation.
+A promoted standby or a restored dump may lack the last writes, including the last epochs that were handed out. If it
+handed out such an epoch again, a former owner's appends would not be fenced. So the journal records its location, the
+*home*, in ``meta``. The first node that writes to it elsewhere raises all epochs to the server's clock in microseconds,
+which is above any epoch that a lost write can have had, and raises the generation.
 """
 
 from __future__ import annotations
@@ -14,25 +15,25 @@ from typing import Final
 __all__ = ["EPOCH_STEP", "Sighting", "Succession"]
 
 EPOCH_STEP: Final = 1 << 16
-"""The least amount by which a move raises the epochs, in case the new server's clock is behind."""
+"""The minimum amount by which a move raises the epochs, in case the new server's clock is behind."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Sighting:
-    """What a new connection has found. 0 stands for a number that the server does not reveal."""
+    """The identity of a server and its journal, as a new connection read it. A number that the server hides is 0."""
 
     started_us: int
     system: int = 0
-    """The cluster's identifier. Standbys share it; ``pg_upgrade`` and ``initdb`` make a new one."""
+    """PostgreSQL's system identifier. Standbys share it; ``pg_upgrade`` and ``initdb`` make a new one."""
     timeline: int = 0
     table: int = 0
-    """The OID of ``meta``, which changes when a dump is restored. 0: no journal can be read."""
+    """The OID of the table ``meta``, which changes when a dump is restored. It is 0 if no journal can be read."""
     secret: bytes = field(default=b"", repr=False)
     meta: Mapping[str, int] = field(default_factory=dict[str, int])
 
     @property
     def home(self) -> dict[str, int]:
-        """The rows of ``meta`` that say that the journal lives here."""
+        """The rows of ``meta`` that record this server as the journal's location."""
         rows = {
             "home_started_us": self.started_us,
             "home_system": self.system,
@@ -43,12 +44,12 @@ class Sighting:
 
     @property
     def is_recorded(self) -> bool:
-        """True if the journal needs no update before the first write."""
+        """True if ``meta`` already records this server as the journal's location."""
         return self.home.items() <= self.meta.items()
 
     @property
     def is_restored(self) -> bool:
-        """True if the journal has come here by something other than a promotion that the timeline shows."""
+        """True if the journal reached this server by a restore, an upgrade, or a promotion that no timeline proves."""
         meta = self.meta
         if "home_table" not in meta:
             return False
@@ -61,32 +62,32 @@ class Sighting:
 
     @property
     def has_moved(self) -> bool:
-        """True if the journal may have lost writes on its way here."""
+        """True if the journal was restored or its server promoted, so that it may have lost writes."""
         return self.is_restored or self.timeline > self.meta.get("home_timeline", self.timeline)
 
     @property
     def generation(self) -> int:
-        """The stored generation plus the number of promotions. The negative mark of an unfinished copy stays."""
+        """The stored generation plus the number of promotions. A negative one marks an unfinished copy, and is kept."""
         stored = self.meta.get("generation", 0)
         return stored if stored <= 0 else stored + (self.timeline or self.meta.get("home_timeline", 1)) - 1
 
     def outranks(self, other: Sighting) -> bool:
-        """True if this server is a standby that was promoted after the other one became a primary."""
+        """Return whether this server is a standby that was promoted after the other one became a primary."""
         return self.system == other.system and self.timeline > other.timeline > 0
 
 
 class Succession:
-    """What one process knows about the history of its database."""
+    """One process's record of the servers that have held its database, by which it rejects outdated ones."""
 
     def __init__(self) -> None:
         self.current: Sighting | None = None
         """The server in use."""
         self.generation = 0
         self._recorded: Sighting | None = None
-        """The last server on which the journal was seen at home."""
+        """The most recent server that the journal's ``meta`` recorded as its location."""
 
     def is_replaced(self, seen: Sighting) -> bool:
-        """True for a server that has a known successor."""
+        """Return whether the server has a known successor."""
         current = self.current
         if current is None or current.started_us == seen.started_us:
             return False
@@ -94,7 +95,7 @@ class Succession:
         return current.outranks(seen) or (is_at_home and 0 < seen.generation < self.generation)
 
     def objection(self, seen: Sighting) -> str | None:
-        """The reason why this process must not use the server, if there is one."""
+        """Return the reason why this process must not use the server, or ``None`` if it may."""
         current, recorded = self.current, self._recorded
         if self.is_replaced(seen):
             return "the only server that answers has been replaced by a standby, or the journal has moved away from it"
@@ -117,7 +118,7 @@ class Succession:
         return None
 
     def adopt(self, seen: Sighting) -> None:
-        """Makes the server the current one."""
+        """Make the server the current one, and update the generation."""
         current, self.current = self.current, seen
         is_same = current is not None and (current.started_us, current.table) == (seen.started_us, seen.table)
         if seen.table and seen.is_recorded:
@@ -126,13 +127,13 @@ class Succession:
         keeps = self.generation > 0 and (is_same or not seen.is_recorded)
         self.generation = max(self.generation, seen.generation) if keeps else seen.generation
 
-    def arrival(self, seen: Sighting, *, now_us: int, epoch_max: int) -> tuple[dict[str, int], int]:
-        """The rows to store in ``meta`` before the first write, and the epoch to raise all shards to (0: none)."""
+    def plan_location(self, seen: Sighting, *, now_us: int, epoch_max: int) -> tuple[dict[str, int], int]:
+        """Return the rows to store in ``meta`` before the first write, and the shards' new minimum epoch, or 0."""
         if seen.is_recorded:
             return {}, 0
         known = self._recorded
         if known is not None and "home_table" not in seen.meta:
-            # This copy is older than the first record of a home.
+            # This copy was made before the journal first recorded its location.
             seen = replace(seen, meta={**seen.meta, **known.home})
         rows = seen.home
         if not seen.has_moved:
@@ -141,7 +142,7 @@ class Succession:
         floor = rows["epoch_floor"] = max(now_us, max(epoch_max, known_floor) + EPOCH_STEP)
         if seen.is_restored:
             if seen.generation > 0:
-                # By the clock, so that a dump that is restored twice gets two generations.
+                # Use the clock, so that a dump that is restored twice gets two different generations.
                 before = seen.meta["generation"] + seen.meta.get("home_timeline", 1)
                 rows["generation"] = max(before, self.generation + 1, now_us // 1_000_000)
         elif not seen.meta.get("revision") and epoch_max < (seen.timeline - 1) << 32:

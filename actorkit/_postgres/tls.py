@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from actorkit._postgres.address import Address, Host
+from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError
 
 __all__ = ["context_of"]
@@ -31,7 +32,7 @@ _NO_CHECK_TIME: Final = 0x200000
 
 
 async def context_of(address: Address, host: Host, password: str | None) -> ssl.SSLContext | None:
-    """The TLS context for a new connection, or ``None`` if asyncpg can make it from the URL."""
+    """Return the TLS context for a new connection, or ``None`` if asyncpg can make it from the URL."""
     if not address.channel_binding:
         return _verifying(address.driver) if address.driver.get("sslrootcert") == "system" else None
     password = password or os.environ.get("PGPASSWORD")
@@ -46,7 +47,7 @@ async def context_of(address: Address, host: Host, password: str | None) -> ssl.
 
 
 def _context(given: Mapping[str, str]) -> ssl.SSLContext:
-    """A context that verifies nothing yet."""
+    """Return a TLS context with the URL's protocol versions and client certificate, which verifies nothing."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -66,7 +67,7 @@ def _context(given: Mapping[str, str]) -> ssl.SSLContext:
 
 
 def _verifying(given: Mapping[str, str]) -> ssl.SSLContext:
-    """A context that verifies what ``sslmode`` and ``sslrootcert`` ask for."""
+    """Return a TLS context that verifies the server as ``sslmode`` and ``sslrootcert`` demand."""
     context, mode, root = _context(given), given.get("sslmode", ""), given.get("sslrootcert")
     if root == "system":
         context.load_default_certs()
@@ -83,11 +84,11 @@ def _verifying(given: Mapping[str, str]) -> ssl.SSLContext:
 
 
 async def _vouched_certificate(address: Address, host: Host, password: str) -> bytes:
-    """Logs in with channel binding, and returns the server's certificate."""
+    """Log in with channel binding, and return the server's certificate."""
     try:
         scramp: Any = import_module("scramp")
     except ModuleNotFoundError:
-        raise _unbound(address, "it needs the package scramp: pip install 'actorkit[postgres]'") from None
+        raise _unbound(address, missing_package("it", "scramp", extra="postgres")) from None
     user = address.user or os.environ.get("PGUSER") or getpass.getuser()
     startup = {**address.startup, "user": user, "database": address.database or os.environ.get("PGDATABASE") or user}
     reader, writer = await asyncio.open_connection(host.name, host.port or 5432)
@@ -126,7 +127,7 @@ def _message(kind: bytes, body: bytes) -> bytes:
 
 
 async def _expect(address: Address, reader: asyncio.StreamReader, step: int) -> bytes:
-    """Reads the next step of the login."""
+    """Read the server's next SCRAM message, check that it is the expected ``step``, and return its content."""
     kind, size = struct.unpack("!ci", await reader.readexactly(5))
     if not 4 <= size <= _MESSAGE_MAX_BYTES:
         raise ConnectionError("the server does not speak PostgreSQL's protocol")

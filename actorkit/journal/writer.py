@@ -29,7 +29,8 @@ import structlog
 
 from actorkit._util.histogram import Histogram
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, Overloaded
-from actorkit.journal.protocols import Append, AppendResult, Journal
+from actorkit.journal.parts import Appender, parts_of
+from actorkit.journal.records import Append, AppendResult
 from actorkit.journal.settings import WriterSettings
 
 __all__ = ["GroupCommit", "Landing", "OnResult"]
@@ -75,20 +76,9 @@ class GroupCommit:
     """The writer of one process to one journal. Use it from one event loop only.
 
     ``batches``, ``appends`` and ``bytes`` count what was committed; ``commit_last_s`` is how long the last commit took.
-
-    Args:
-        journal: The store.
-        settings: The limits on batches and on the queue.
-        on_landed: Called with the appends of each batch that the store has answered, even a failed or overdue one.
     """
 
-    def __init__(
-        self,
-        journal: Journal,
-        *,
-        settings: WriterSettings = WriterSettings(),  # noqa: B008 - frozen
-        on_landed: Callable[[Sequence[Append]], None] = lambda appends: None,
-    ) -> None:
+    def __init__(self, journal: Appender, *, settings: WriterSettings = WriterSettings()) -> None:  # noqa: B008 - frozen
         self.batches = 0
         self.failed_batches = 0
         """The number of commits that failed or timed out."""
@@ -100,9 +90,9 @@ class GroupCommit:
         """The event loop's time at which the last successful commit ended."""
         self.has_room = settings.queue_max_appends > 0
         """True if the queue has room for one more append of the queue's average size."""
-        self.on_landed = on_landed
+        self._subscribers: list[Callable[[Sequence[Append]], None]] = []
         self._journal = journal
-        self._is_pipelined = True
+        self._is_pipelined = parts_of(journal).pipelined
         self._settings = settings
         self._queue: list[Append] = []
         self._queue_waiters: list[Any] = []
@@ -132,6 +122,10 @@ class GroupCommit:
     def queued(self) -> int:
         """The number of appends that wait for the next commits."""
         return len(self._queue)
+
+    def subscribe(self, landed: Callable[[Sequence[Append]], None]) -> None:
+        """Call ``landed`` with the appends of each batch that the store answers, even a failed or overdue batch."""
+        self._subscribers.append(landed)
 
     def full(self) -> Overloaded:
         """Return the error for an append that finds no room in the queue."""
@@ -251,7 +245,8 @@ class GroupCommit:
     def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
         """Handle the store's answer to a batch, or the cancellation of the call."""
         outcome = self._outcome(batch, task)
-        self.on_landed(batch.appends)
+        for subscriber in self._subscribers:
+            subscriber(batch.appends)
         if batch not in self._in_flight:
             self._overdue.discard(task)
             if isinstance(outcome, JournalFailed):

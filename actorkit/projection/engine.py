@@ -10,6 +10,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
+from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["engine_of"]
 
@@ -22,7 +23,7 @@ def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngin
     if postgres_body(url) is not None:
         from actorkit._postgres.engine import create_engine
 
-        return create_engine(url, password=password)
+        return create_engine(url, settings=PostgresSettings(), password=password)
     scheme, separator, rest = url.partition("://")
     if not separator or scheme != "sqlite":
         raise ConfigurationError(

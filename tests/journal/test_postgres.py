@@ -268,9 +268,9 @@ async def test_a_journal_that_cannot_be_opened_says_why(
 
 def test_without_the_package_the_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "asyncpg", None)
-    for name in [name for name in sys.modules if name.startswith("actorkit.journal.postgres")]:
+    for name in [name for name in sys.modules if name.startswith(("actorkit.journal.postgres", "actorkit._postgres."))]:
         monkeypatch.delitem(sys.modules, name)
-    with pytest.raises(ConfigurationError, match=r"actorkit\[postgres\]"):
+    with pytest.raises(ConfigurationError, match="pip install asyncpg"):
         journal_from_url("postgresql://host/db")
 
 
@@ -281,7 +281,7 @@ async def test_reading_costs_what_is_asked_for_and_not_what_there_is(postgres: P
     async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
 
         async def rows_read() -> int:
-            await journal._rest.read("SELECT pg_stat_force_next_flush()")
+            await journal._database.general.read("SELECT pg_stat_force_next_flush()")
             # Else what the inserts have read may come to be counted later.
             await beside.execute("SELECT pg_stat_force_next_flush()")
             by_index = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1"

@@ -18,6 +18,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
+from actorkit.projection.engine import engine_of
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres import asking, opened, until_waiting
 from tests.node.test_node_of_a_cluster import Purse
@@ -56,7 +57,7 @@ async def test_commands_the_inbox_and_tables_work_in_a_schema_with_any_name(post
         async with asyncio.timeout(30):
             while await beside.fetchval(f'SELECT count(*) FROM "{name}".record') != 51:
                 await asyncio.sleep(0.02)
-    engine = create_engine(url)
+    engine = engine_of(url)
     async with engine.begin() as db:
         assert await db.scalar(sa.text("SELECT count(*) FROM record")) == 51
     await engine.dispose()
@@ -178,7 +179,7 @@ async def test_writes_are_refused_while_fsync_is_turned_off(postgres):
         try:
             await beside.execute("ALTER SYSTEM SET fsync = off")
             await beside.execute("SELECT pg_reload_conf()")
-            while (await journal._rest.read("SELECT current_setting('fsync')"))[0][0] == "on":
+            while (await journal._database.general.read("SELECT current_setting('fsync')"))[0][0] == "on":
                 await asyncio.sleep(0.01)
             with pytest.raises(JournalUnavailable, match="fsync"):
                 await journal.append([some_append(0)])

@@ -304,7 +304,7 @@ async def test_silently_dropped_connections_are_replaced(postgres):
         assert await journal.append([some_append(0)]) == [Appended(1)]
         await asyncio.gather(*(journal.status() for _ in range(20)))
         # A connection that is dropped while it still opens fails its caller with JournalUnavailable instead.
-        pool = journal._appends._pool
+        pool = journal._database.pool
         await until(lambda: not pool._opening)
         silence()
         with pytest.raises(AppendUncertain):

@@ -27,7 +27,7 @@ async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres
             return [found and found.outcome, *await journal.find_keys([("pool/a", key, 0) for key in ("k12000", "k")])]
 
         async def rows_read():
-            await journal._rest.read("SELECT pg_stat_force_next_flush()")
+            await journal._database.general.read("SELECT pg_stat_force_next_flush()")
             query = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1 AND relname = 'record'"
             return await beside.fetchval(query, schema)
 

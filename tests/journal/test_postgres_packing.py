@@ -8,9 +8,11 @@ import asyncpg
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
+from actorkit._postgres import packed
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.postgres import packing
+from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
 from actorkit.testing.contract.journal import take_shards
 from tests.journal.test_postgres_deployments import journal_at
@@ -22,7 +24,23 @@ pytestmark = pytest.mark.slow
 BIGINT = st.integers(-(2**63), 2**63 - 1)
 BYTES = st.binary(max_size=300)
 HEADS = st.lists(st.tuples(st.integers(0, 65_535), BIGINT, BIGINT, BIGINT), max_size=4)
-RECORD = st.tuples(BIGINT, BIGINT, st.none() | BIGINT, *[BIGINT] * 3, *[BYTES] * 3, *[st.none() | BYTES] * 2)
+TEXT = st.text(max_size=20)
+COUNTER = st.integers(0, 2**62)
+EVENTS = st.lists(st.builds(NewEvent, TEXT, BIGINT, BYTES), max_size=3).map(tuple)
+APPEND = st.builds(
+    Append, st.just(0), BIGINT, TEXT, COUNTER, EVENTS, BIGINT, BYTES, st.none() | TEXT, st.none() | BYTES
+)
+
+
+def rows_of(append, log, stream_id):
+    """The rows of an append, worked out without packing."""
+    events = [(append.expected + n, *astuple(event)) for n, event in enumerate(append.events, 1)]
+    rows = [
+        (log + n, stream_id, sequence, version, append.time_us, append.epoch, type.encode(), payload, append.metadata)
+        for n, (sequence, type, version, payload) in enumerate(events or [(None, "", 0, b"")], 1)
+    ]
+    key = None if append.key is None else append.key.encode()
+    return [(*row, None, None) for row in rows[:-1]] + [(*rows[-1], key, append.outcome)]
 
 
 def test_the_server_reads_the_rows_that_were_packed(postgres):
@@ -32,24 +50,29 @@ def test_the_server_reads_the_rows_that_were_packed(postgres):
         async with journal_at(postgres.url, schema):
             connection = await asyncpg.connect(postgres.url)
         echo = "SELECT $1{packed_heads}::{schema}.batch_head[], $2{packed_records}::{schema}.batch_record[]"
-        statement = await packing.prepare(
+        statement = await packed.prepare(
             connection, echo, schema, lambda text: connection.prepare(text.replace("{schema}", schema))
         )
-        assert not isinstance(statement, asyncpg.prepared_stmt.PreparedStatement), "nothing would be packed"
+        assert list(map(bool, statement._row_types.values())) == [True, True], "nothing would be packed"
         return connection, statement
 
     with asyncio.Runner() as runner:
         connection, statement = runner.run(prepare())
 
         @settings(max_examples=100, deadline=None)
-        @given(HEADS, st.lists(RECORD, max_size=4))
+        @given(HEADS, st.lists(st.tuples(APPEND, COUNTER, BIGINT), max_size=4))
         @example([], [])
-        @example([], [(1, 1, None, 0, 0, 1, b"", b"", b"", b"", b""), (2, 1, 0, 0, 0, 1, b"", b"", b"", None, None)])
-        @example([], [(1, 1, 1, 1, 1, 1, b"e", b"\xff" * 1_000_000, b"", None, b"\x00" * 65_536)])
-        def round_trip(heads, records):
-            ((read_heads, read_records),) = runner.run(statement.fetch(heads, records))
+        @example([], [(Append(0, 1, "", 0, (), 0, b"", "", b""), 0, 1), (Append(0, 1, "", 0, (), 0, b""), 1, 1)])
+        @example([], [(Append(0, 1, "", 0, (NewEvent("e", 1, b"\xff" * 10**6),), 1, b"", None, bytes(65_536)), 0, 1)])
+        def round_trip(heads, appends):
+            records, expected = PackedRecords(), []
+            for append, log, stream_id in appends:
+                records.add(append, log, stream_id, append.expected)
+                expected += rows_of(append, log, stream_id)
+            ((read_heads, read_records),) = runner.run(statement.fetch(PackedHeads(heads), records))
             assert list(map(tuple, read_heads)) == heads
-            assert list(map(tuple, read_records)) == records
+            assert list(map(tuple, read_records)) == expected
+            assert records.rows() == expected
 
         try:
             round_trip()
@@ -78,16 +101,14 @@ ROWS = [(1, "é", 1, b"1", None, None), (2, "e", 2, b"", "k", b"o")]
 
 @pytest.mark.parametrize("pooled", [False, True])
 async def test_batches_go_on_when_a_restore_takes_the_domains_away(postgres, pooled, monkeypatch):
-    schema, packed = postgres.new_schema(), []
-    monkeypatch.setitem(
-        packing._PACKERS, "packed_records", lambda *given: packed.append(1) or packing.pack_records(*given)
-    )
+    schema, pack, times_packed = postgres.new_schema(), PackedRecords.packed, []
+    monkeypatch.setattr(PackedRecords, "packed", lambda records: times_packed.append(1) or pack(records))
     with ExitStack() as stack:
         url = stack.enter_context(running_pgbouncer(postgres, "transaction")) if pooled else postgres.url
         async with journal_at(url, schema) as journal:
             await take_shards(journal, range(2))
             assert await journal.append(appends(0)) == [Appended(2), Appended(1)]
-            assert packed == [1]
+            assert times_packed == [1]
             await sql(postgres, f"DROP DOMAIN {schema}.packed_heads, {schema}.packed_records")
             try:
                 results = await journal.append(appends(1))

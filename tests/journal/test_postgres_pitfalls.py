@@ -9,11 +9,11 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit._postgres.address import Host, parse_address
-from actorkit._postgres.engine import create_engine
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended
 from actorkit.projection import Projections
+from actorkit.projection.engine import engine_of
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres_deployments import journal_at
 from tests.journal.test_postgres_failures import Totals
@@ -79,7 +79,7 @@ async def test_journals_share_server_connections_that_another_program_has_change
 @pytest.mark.parametrize("options", [{}, {"isolation_level": "AUTOCOMMIT"}])
 async def test_concurrent_queries_on_tables_get_their_own_answers(pooled, options):
     async def ask(client):
-        engine = create_engine(pooled)
+        engine = engine_of(pooled)
         try:
             async with engine.execution_options(**options).connect() as db:
                 for n in range(30):
@@ -94,7 +94,7 @@ async def test_concurrent_queries_on_tables_get_their_own_answers(pooled, option
 
 @pytest.mark.slow
 async def test_autocommit_behind_a_pooler_does_not_fall_back_to_another_schema(pooled):
-    engine = create_engine(f"{pooled}&schema=shop")
+    engine = engine_of(f"{pooled}&schema=shop")
     try:
         async with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as db:
             with pytest.raises(ConfigurationError, match="AUTOCOMMIT"):

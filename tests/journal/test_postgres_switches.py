@@ -12,7 +12,7 @@ from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.append import _APPEND_ONE
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.schema import FUNCTIONS
+from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.testing.contract.journal import take_shards
 from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
@@ -99,7 +99,7 @@ async def test_the_suite_finds_that_a_record_that_comes_alone_is_not_fenced(
 async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_gives_one_again(
     postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Servers, "must_arrive", lambda self, session: False)
+    monkeypatch.setattr(Servers, "must_record_location", lambda self, session: False)
     protection = "greatest(shard.epoch + 1, least_epoch)"
     assert FUNCTIONS.count(protection) == 1
     without = FUNCTIONS.replace(protection, "shard.epoch + 1")

@@ -455,7 +455,8 @@ async def test_a_failed_or_closed_writer_settles_both_batches_that_are_on_their_
 
 async def test_consecutive_appends_with_one_landing_function_land_in_one_call(begun: BegunJournal) -> None:
     landed: list[Sequence[Append]] = []
-    writer, calls = GroupCommit(begun, on_landed=landed.append), list[object]()
+    writer, calls = GroupCommit(begun), list[object]()
+    writer.subscribe(landed.append)
 
     def land(pairs: Iterator[tuple[str, Outcome]]) -> None:
         calls.append(list(pairs))

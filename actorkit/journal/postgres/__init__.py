@@ -1,11 +1,14 @@
-"""The PostgreSQL store, which needs the ``postgres`` extra. Start with ``store``.
+"""The PostgreSQL store, which needs the ``postgres`` extra. Start with ``store``, which builds the parts.
 
-The SQL of each table has its own module (``events``, ``outbox``, ``runs``, ``snapshots``, ``members``, ``forms``),
-named as in ``actorkit.journal.sqlite``. ``migrations`` and ``setup`` create and upgrade the tables.
+Each part is one class beside its SQL, in a module with the same name as in ``actorkit.journal.sqlite``: ``log``,
+``outbox``, ``runs``, ``snapshots``, ``leases``, ``members``, ``schemas``, ``removal``, ``removed_ids``, ``gap_pages``,
+``archive``, ``browsing`` and ``rows`` (copies). Only this engine has ``inbox`` and ``standby``.
 
-The connection layer, from the bottom: ``address`` parses a URL, ``session`` is one connection, ``servers`` chooses the
-host with the rules in ``succession``, and ``pool`` shares sessions. ``connections`` serves the journal from a pool, and
-``engine`` serves the tables of projections.
+``append`` stores a batch, which ``plan`` works out and ``packing`` encodes. ``setup`` creates and upgrades a journal
+from ``migrations`` and ``functions``. ``links`` is the lineage index, and ``compacting`` rewrites the tables.
+
+All parts run their statements through ``connections``, and encode names with ``names``. The client beneath them is
+``actorkit._postgres``.
 """
 
 from actorkit.journal.postgres.store import PostgresJournal

@@ -7,22 +7,14 @@ from itertools import starmap
 from typing import Final
 
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
-from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.postgres import events
 from actorkit.journal.postgres.compacting import compact
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.protocols import Recorded
+from actorkit.journal.postgres.log import FROM_ARCHIVE_MARK, PostgresLog
+from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.records import DELETED_TYPE, Recorded
 
-__all__ = ["COUNT_KEYS", "FIND_KEY", "FIND_KEYS", "RECENT_KEYS", "PostgresArchiveIndex"]
-
-_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
-_NULLS: Final = ", ".join(["NULL"] * 11)
-FIND_KEY: Final = f"({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"
-FIND_KEYS: Final = f"({events.FIND_KEYS}) UNION ALL SELECT NULL, NULL {_MARK}"
-RECENT_KEYS: Final = f"({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"
-COUNT_KEYS: Final = f"({events.COUNT_KEYS}) UNION ALL SELECT NULL {_MARK}"
-"""The look-ups of keys, each with the mark that ``without_mark`` splits off."""
+__all__ = ["PostgresArchiveIndex"]
 
 _STREAM: Final = "(SELECT id FROM stream WHERE name = $1)"
 _BLOCKS: Final = f"""
@@ -65,7 +57,9 @@ _REPLACE: Final = """
         FROM kept WHERE stream = kept.id AND segment = (SELECT last FROM changed))
     DELETE FROM archived
     WHERE shard = $1 AND segment = (SELECT last FROM changed UNION ALL SELECT last FROM dropped) AND """
-"""It locks the shard first, as retention does, so that the two cannot deadlock on the rows of ``archived``."""
+"""Replaces or drops a segment. It ends with ``_EMPTIED`` or ``_NOT_KEPT``, which select the streams that leave the
+segment. It locks the shard first, as retention does, so that the two cannot deadlock on the rows of ``archived``.
+"""
 _EMPTIED: Final = """stream = ANY(ARRAY(
     SELECT (SELECT id FROM stream WHERE stream.name = emptied.name) FROM unnest($15::bytea[]) AS emptied(name)))"""
 _NOT_KEPT: Final = "stream NOT IN (SELECT id FROM kept WHERE id IS NOT NULL)"
@@ -94,22 +88,23 @@ _PURGE: Final = f"""
                         AND time_us >= examined.time_us AND log + 0 > examined.log ORDER BY time_us LIMIT 1))))
         RETURNING log)
     SELECT max(log), (SELECT count(*) FROM deleted) FROM examined"""  # noqa: S608
-"""It skips rows that retention is deleting, so that the two cannot deadlock."""
+"""Deletes the rows of archived records. It skips rows that retention is deleting, so that the two cannot deadlock."""
 _TABLE_SIZES: Final = """
     SELECT relname, pg_total_relation_size(oid) FROM pg_class
     WHERE relkind = 'r' AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)"""
 
 
 class PostgresArchiveIndex:
-    """An ``ArchiveIndex`` on a store's connections."""
+    """The ``ArchiveIndex`` of a PostgreSQL journal."""
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: Connections, log: PostgresLog) -> None:
+        self._log = log
         self._connections = connections
         self._read = connections.read
         self._write = connections.write
 
     async def is_used(self) -> bool:
-        return bool(await self._read(f"SELECT 1 {_MARK}"))
+        return bool(await self._read(f"SELECT 1 {FROM_ARCHIVE_MARK}"))
 
     async def location(self) -> str | None:
         location: str | None = (await self._read("SELECT max(location) FROM archive"))[0][0]
@@ -134,11 +129,11 @@ class PostgresArchiveIndex:
 
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
         statement = f"{_BLOCKS} AND keyed_us >= $2 AND segment > $3 AND position($4 IN keys) > 0 ORDER BY segment DESC"
-        name = stream.encode(errors="surrogatepass")
+        name = stored_name(stream)
         return list(starmap(Block, await self._read(statement, name, since_us, after, fingerprint)))
 
     async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        names = [stream.encode(errors="surrogatepass") for stream, _ in asked]
+        names = [stored_name(stream) for stream, _ in asked]
         return [(n, keys) for n, keys in await self._read(_FINGERPRINTS, names, [since_us for _, since_us in asked])]
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
@@ -146,9 +141,7 @@ class PostgresArchiveIndex:
         return [log & POSITION_MASK for (log,) in await self._read(statement, stream.encode(), since_us)]
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        start = shard << POSITION_BITS
-        rows = await self._read(events.READ_LOG, start + max(after, 0), start + POSITION_MASK, max(limit, 0))
-        return [events.recorded(row) for row in rows]
+        return await self._log.read_log(shard, after=after, limit=limit)
 
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
         names, *columns = map(list, zip(*entries, strict=True))

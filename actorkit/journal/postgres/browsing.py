@@ -1,16 +1,16 @@
-"""Searches and counts for operators in PostgreSQL. See ``events`` for how the queries are written."""
+"""Searches and counts for operators in PostgreSQL. See ``log`` for how the queries are written."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
-from actorkit.journal.postgres.events import IS_DELETED, recorded
+from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.links import IS_INDEXED, READ_LINKED
+from actorkit.journal.postgres.log import IS_DELETED, recorded
 from actorkit.journal.postgres.runs import run_of
-from actorkit.journal.protocols import Recorded, RunEntry
+from actorkit.journal.records import Backlog, PendingRow, Recorded, RunEntry, RunSearch, StreamRow
 
 __all__ = ["PostgresBrowser"]
 
@@ -74,10 +74,10 @@ _NEWEST_RUNS: Final = """
 
 
 class PostgresBrowser:
-    """The ``Browser`` of a PostgreSQL journal. ``read`` takes a statement and its arguments."""
+    """The ``Browser`` of a PostgreSQL journal."""
 
-    def __init__(self, read: Callable[..., Awaitable[list[Any]]]) -> None:
-        self._read = read
+    def __init__(self, connections: Connections) -> None:
+        self._read = connections.read
         self._has_links = False
 
     async def count_streams(self) -> dict[str, int]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from actorkit._postgres.driver import Connection
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.schema import TABLES
+from actorkit.journal.postgres.migrations import TABLES
 
 __all__ = ["compact"]
 
@@ -20,16 +20,16 @@ _TABLES: Final = """
         AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)
     ORDER BY pg_total_relation_size(oid)"""
 _SMALL: Final = frozenset({"meta", "secret", "shard", "lease", "member", "archive"})
-"""These have a fixed size, and locking them would hold up heartbeats."""
+"""The tables that are not compacted. They have a fixed size, and locking them would hold up heartbeats."""
 
 
 async def compact(connections: Connections) -> None:
-    """Rewrites the journal's tables, the smallest first. Other tables in its schema are left alone.
+    """Rewrite the journal's tables, the smallest first. Other tables in its schema are left alone.
 
     Each table has a transaction of its own, so that holding one lock and waiting for another cannot deadlock.
     """
     for table, index in await connections.read(_TABLES, sorted(set(TABLES) - _SMALL)):
-        await connections.prepare(partial(_rewrite, table, index), may_last=True)
+        await connections.transaction(partial(_rewrite, table, index), is_long=True)
 
 
 async def _rewrite(table: str, index: str, connection: Connection) -> None:

@@ -1,7 +1,8 @@
-"""Runs the journal's statements with a time limit, and says what each error means for the data.
+"""Runs the journal's statements with a time limit, and translates each error into what it means for the data.
 
-A statement that the server has rejected is surely not stored. One that got no answer may be, and so may one whose wait
-for a synchronous standby was given up: the server then reports success, and only a notice tells the difference.
+A statement that the server has rejected is certainly not stored. A statement that got no answer may be stored. A commit
+that stopped waiting for a synchronous standby may still be lost: the server then reports success, and only a notice
+shows the difference.
 """
 
 from __future__ import annotations
@@ -11,18 +12,21 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from actorkit._postgres.address import Address
 from actorkit._postgres.driver import FAILURES, MISTAKES, Connection, asyncpg, described
+from actorkit._postgres.dsn import PasswordSource
 from actorkit._postgres.pool import Pool
+from actorkit._postgres.servers import Servers
 from actorkit._postgres.session import NOT_DURABLE, Session, failed_check
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["Connection", "Connections", "Contradiction", "Unstorable"]
+__all__ = ["Connections", "Contradiction", "Database", "Unstorable"]
 
 _T = TypeVar("_T")
 
 _PATIENCE_S: Final = 0.1
-"""The time that an append or a heartbeat waits for a shared connection before another one is opened."""
+"""How long an append or a heartbeat waits for a shared connection before the pool opens another one."""
 _OUTDATED: Final = (
     asyncpg.ReadOnlySQLTransactionError,
     asyncpg.SyntaxOrAccessError,
@@ -30,7 +34,7 @@ _OUTDATED: Final = (
     asyncpg.InvalidCachedStatementError,
     asyncpg.InternalServerError,
 )
-"""Errors after which the session's knowledge of its server, or of the tables there, may be wrong."""
+"""Errors that suggest that the session's server or its tables have been replaced, so that a new session may succeed."""
 
 
 class Unstorable(Exception):
@@ -38,11 +42,31 @@ class Unstorable(Exception):
 
 
 class Contradiction(Exception):
-    """A row is there already; nothing was stored."""
+    """A row violates a constraint, usually because its key exists already; nothing was stored."""
 
 
 class _Outdated(JournalUnavailable):
     """Nothing was stored, and a new connection may succeed."""
+
+
+class Database:
+    """One pool for a journal's statements, divided into shares so that no kind of work can starve another.
+
+    Appends, leases and heartbeats are urgent: they go first, and may open two connections beyond ``connections_max``.
+    """
+
+    def __init__(
+        self, address: Address, schema: str, settings: PostgresSettings, password: PasswordSource | None
+    ) -> None:
+        size = settings.connections_max
+        pool = self.pool = Pool(Servers(address, schema, settings, password), settings, size=size, most=size + 2)
+        self.appends = Connections(pool, settings, most=1, urgent=True)
+        self.leases = Connections(pool, settings, most=1, urgent=True)
+        """Separate from ``members``, because acquiring a shard may wait for appends, and a heartbeat must not."""
+        self.members = Connections(pool, settings, most=2, urgent=True)
+        self.browsing = Connections(pool, settings, most=1)
+        self.general = Connections(pool, settings, most=max(size - 1, 1))
+        """The share for all other reads and writes."""
 
 
 class Connections:
@@ -59,21 +83,31 @@ class Connections:
         self._notices: tuple[str, Callable[..., None]] | None = None
         self._listener: Session | None = None
 
+    @property
+    def is_closed(self) -> bool:
+        return self._pool.is_closed
+
+    @property
+    def generation(self) -> int:
+        """The journal's generation on the current server."""
+        return self._servers.succession.generation
+
     def on_notice(self, channel: str, call: Callable[[], None]) -> None:
-        """Listens to a channel of the server. Behind a pooler ``call`` is never called, so callers also poll."""
+        """Call ``call`` for each notification on a channel. Behind a pooler none arrives, so callers must also poll."""
 
         def notified(*notice: object) -> None:
             call()
 
         self._notices = channel, notified
 
-    async def prepare(self, work: Callable[[Connection], Awaitable[_T]], *, may_last: bool = False) -> _T:
-        """Does work in one transaction on a connection of its own. The journal need not exist or be open.
+    async def transaction(self, work: Callable[[Connection], Awaitable[_T]], *, is_long: bool = False) -> _T:
+        """Run ``work`` in one transaction on a new connection. The journal need not exist or be open.
 
-        Raises ``ConfigurationError`` where trying again would not help, else ``JournalUnavailable``.
+        The time limit is ``long_timeout_s`` if ``is_long``, and otherwise ``answer_timeout_s``. Raises
+        ``ConfigurationError`` if a retry would not help, and otherwise ``JournalUnavailable``.
         """
         session, settings = await self._servers.connect(), self._settings
-        limit_s = settings.long_timeout_s if may_last else settings.answer_timeout_s
+        limit_s = settings.long_timeout_s if is_long else settings.answer_timeout_s
         timer = asyncio.get_running_loop().call_later(limit_s, session.raw.terminate)
         try:
             transaction = await session.begin()
@@ -90,7 +124,7 @@ class Connections:
             session.raw.terminate()
 
     async def maintain(self, work: Callable[[Connection], Awaitable[None]]) -> None:
-        """Does long work outside of a transaction, on a connection of its own. Raises as ``prepare`` does."""
+        """Run long ``work`` outside of a transaction, on a new connection. Raises as ``transaction`` does."""
         session = await self._servers.connect()
         timer = asyncio.get_running_loop().call_later(self._settings.long_timeout_s, session.raw.terminate)
         try:
@@ -107,8 +141,8 @@ class Connections:
             session.raw.terminate()
 
     async def read(self, statement: str, *arguments: object) -> list[Any]:
-        """The rows of a statement that changes nothing. Raises ``JournalUnavailable``."""
-        # The connection may have been lost long ago.
+        """Run a statement that changes nothing, and return its rows. Raises ``JournalUnavailable``."""
+        # Try twice, because an idle connection may have been lost without notice.
         with suppress(AppendUncertain):
             return await self._shielded(statement, arguments, writes=False)
         try:
@@ -117,10 +151,11 @@ class Connections:
             raise JournalUnavailable(f"A read from {self.place} got no answer in time. Retry later.") from error
 
     async def write(self, statement: str, *arguments: object) -> list[Any]:
-        """The rows of a statement that is a transaction of its own. See ``session`` for its placeholders.
+        """Run a statement as one transaction, and return its rows. ``actorkit._postgres.session`` lists its
+        placeholders.
 
-        Raises ``JournalUnavailable`` if surely nothing was changed, ``AppendUncertain`` if that is not known, and
-        ``Unstorable`` or ``Contradiction`` where that is due to the arguments.
+        Raises ``JournalUnavailable`` if nothing was changed, ``AppendUncertain`` if that is unknown, and ``Unstorable``
+        or ``Contradiction`` if the server rejected the arguments.
         """
         if self._servers.address.read_only:
             raise JournalUnavailable(
@@ -129,9 +164,13 @@ class Connections:
             )
         return await self._shielded(statement, arguments, writes=True)
 
+    async def record_location(self) -> None:
+        """Record which server holds the journal, as any first write does, so that even the earliest dump shows it."""
+        await self.write("SELECT 1")
+
     def _shielded(self, statement: str, arguments: tuple[object, ...], *, writes: bool) -> Awaitable[list[Any]]:
-        # If cancelled, asyncpg would ask the server to cancel the statement. That ends a wait for the standby, too, and
-        # shows to others what may still be lost. So the statement goes on by itself.
+        # When its caller is cancelled, asyncpg asks the server to cancel the statement. That would also end a commit's
+        # wait for the standby, and make a write visible that may still be lost. So the statement runs in its own task.
         task = asyncio.ensure_future(self._run(statement, arguments, writes))
         task.add_done_callback(_retrieve)
         return asyncio.shield(task)
@@ -143,9 +182,9 @@ class Connections:
             await self._free.acquire()
         try:
             try:
-                return await self._ask(statement, arguments, writes)
+                return await self._execute(statement, arguments, writes)
             except _Outdated:
-                return await self._ask(statement, arguments, writes)
+                return await self._execute(statement, arguments, writes)
         except _Outdated as error:
             raise JournalUnavailable(str(error)) from error.__cause__
         finally:
@@ -169,14 +208,14 @@ class Connections:
         finally:
             self._waiting -= 1
 
-    async def _ask(self, statement: str, arguments: tuple[object, ...], writes: bool) -> list[Any]:
+    async def _execute(self, statement: str, arguments: tuple[object, ...], writes: bool) -> list[Any]:
         pool = self._pool
         session = await pool.take(urgent=self._urgent, patience_s=_PATIENCE_S if self._urgent else None)
         timer = asyncio.get_running_loop().call_later(self._settings.answer_timeout_s, self._give_up, session)
         usable = False
         try:
-            if writes and self._servers.must_arrive(session):
-                await self._arrive(session)
+            if writes and self._servers.must_record_location(session):
+                await self._record_location_on(session)
             if self._notices is not None and not session.pooled:
                 await self._listen(session, *self._notices)
             rows = await session.run(statement, arguments)
@@ -199,9 +238,9 @@ class Connections:
             )
         return rows
 
-    async def _arrive(self, session: Session) -> None:
+    async def _record_location_on(self, session: Session) -> None:
         try:
-            await self._servers.arrive(session)
+            await self._servers.record_location(session)
         except FAILURES as error:
             text = (
                 f"The journal at {self.place} cannot record which server it is on ({described(error)}), so nothing was "
@@ -219,7 +258,7 @@ class Connections:
         self._pool.drop_idle()
 
     def _translate(self, error: Exception) -> Exception:
-        """The meaning of what a statement has raised."""
+        """Convert a driver's error into one that says whether the statement may have been stored."""
         text = f"{self.place}: {described(error)}"
         if isinstance(error, asyncpg.DataError | asyncpg.ProgramLimitExceededError):
             return Unstorable(str(error))
@@ -238,6 +277,6 @@ class Connections:
 
 
 def _retrieve(task: asyncio.Future[Any]) -> None:
-    """Keeps asyncio from reporting the error of a statement whose caller has stopped waiting."""
+    """Keep asyncio from reporting the error of a statement whose caller has stopped waiting."""
     if not task.cancelled():
         task.exception()

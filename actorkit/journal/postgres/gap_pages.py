@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from itertools import starmap
-from typing import Any, Final
+from typing import Final
 
-from actorkit.journal.packed_gaps import WINDOW, GapPage, GapRow
+from actorkit.journal.packed_gaps import WINDOW
 from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.records import GapPage, GapRow
 
 __all__ = ["FUNCTIONS", "PostgresGapTables"]
 
@@ -50,11 +52,11 @@ END $$;
 
 
 class PostgresGapTables:
-    """The ``GapTables`` of a store. ``read`` and ``write`` take a statement and its arguments."""
+    """The ``GapTables`` of a PostgreSQL journal."""
 
-    def __init__(self, read: Callable[..., Awaitable[list[Any]]], write: Callable[..., Awaitable[list[Any]]]) -> None:
-        self._read = read
-        self._write = write
+    def __init__(self, connections: Connections) -> None:
+        self._read = connections.read
+        self._write = connections.write
         self._has_pages = False
 
     async def packs_by_default(self) -> bool:

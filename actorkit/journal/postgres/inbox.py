@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from itertools import starmap
 from typing import Final
 
 from actorkit.journal.postgres.connections import Connections, Unstorable
-from actorkit.journal.protocols import Posted
+from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.records import Posted, Taken
 
-__all__ = ["CHANNEL", "FUNCTIONS", "read_inbox"]
-
-CHANNEL: Final = "SELECT ($1::text || '.inbox')::name"
-"""The name of a schema's notification channel, cut to the length that PostgreSQL allows."""
+__all__ = ["FUNCTIONS", "PostgresInbox"]
 
 _NAME_MAX: Final = 1100
 """Longer names are cut, and then rejected as too long. A valid id has up to 1,024 bytes, which SQL_ASCII counts."""
@@ -19,26 +18,10 @@ _COLUMNS: Final = (*(f"left({name}, {_NAME_MAX})" for name in ("type", "id", "co
 _PAGE: Final = "SELECT number, {} FROM inbox WHERE number > $1 ORDER BY number LIMIT $2"
 _READ: Final = _PAGE.format(", ".join(_COLUMNS))
 _READ_BYTES: Final = _PAGE.format(", ".join(f"convert_to({column}, 'SQL_ASCII')" for column in _COLUMNS))
-
-
-async def read_inbox(connections: Connections, after: int, limit: int) -> list[Posted]:
-    """Reads the next posted commands. A row that cannot be converted to UTF-8 is returned alone, with the reason."""
-    while True:
-        try:
-            return list(starmap(Posted, await connections.read(_READ, after, limit)))
-        except Unstorable as error:
-            if limit > 1:
-                limit //= 2
-                continue
-            posted: list[Posted] = []
-            for number, *texts in await connections.read(_READ_BYTES, after, 1):
-                type, id, command, arguments = (text.decode(errors="backslashreplace") for text in texts)
-                posted.append(Posted(number, type, id, command, arguments, f"the row is not valid text: {error}"))
-            return posted
-
+_TAKE_IN: Final = "SELECT {schema}.take_in($1, $2, $3, $4, $5, $6) WHERE {guard}"
 
 FUNCTIONS: Final = """
--- Transactions that notify commit one after another, so only one of those that run at the same time does.
+-- Transactions that notify commit one after another, so of concurrent transactions only one notifies.
 CREATE OR REPLACE FUNCTION posted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_try_advisory_xact_lock(hashtext(TG_TABLE_SCHEMA || '.inbox')) THEN
@@ -47,8 +30,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Moves commands out of the inbox to where messages are, and those with a refusal to the refused ones. Those of one
--- transaction to one stream are a lane.
+-- Moves commands from the inbox to the outbox, or to the rejected calls if they have a rejection. The commands of one
+-- transaction to one stream form a channel.
 CREATE OR REPLACE FUNCTION take_in(
     numbers bigint[], shards integer[], streams bytea[], calls bytea[], refusals bytea[], now_us bigint
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -70,3 +53,38 @@ BEGIN
     END IF;
 END $$;
 """
+
+
+class PostgresInbox:
+    """The ``Inbox`` of a PostgreSQL journal. The table's trigger sends its notifications to ``channel``."""
+
+    def __init__(self, connections: Connections, channel: str) -> None:
+        self._connections = connections
+        self._channel = channel
+
+    def watch_inbox(self, wake: Callable[[], None]) -> None:
+        self._connections.on_notice(self._channel, wake)
+
+    async def last_posted(self) -> int:
+        number: int = (await self._connections.read("SELECT coalesce(max(number), 0) FROM inbox"))[0][0]
+        return number
+
+    async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
+        """Read the next posted commands. A row that cannot be converted to UTF-8 is returned alone, with the reason."""
+        while True:
+            try:
+                return list(starmap(Posted, await self._connections.read(_READ, after, limit)))
+            except Unstorable as error:
+                if limit > 1:
+                    limit //= 2
+                    continue
+                posted: list[Posted] = []
+                for number, *texts in await self._connections.read(_READ_BYTES, after, 1):
+                    type, id, command, arguments = (text.decode(errors="backslashreplace") for text in texts)
+                    posted.append(Posted(number, type, id, command, arguments, f"the row is not valid text: {error}"))
+                return posted
+
+    async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
+        numbers, shards, streams, calls, rejections = map(list, zip(*taken, strict=True))
+        names = [stored_name(stream) for stream in streams]
+        await self._connections.write(_TAKE_IN, numbers, shards, names, calls, rejections, time_us)

@@ -41,7 +41,7 @@ READ_LINKED: Final = f"""
 
 
 async def build_index(connection: Connection, schema: str) -> None:
-    """Builds the index if it is missing, while nodes go on appending. Must run outside of a transaction."""
+    """Build the index if it is missing, without blocking appends. Must run outside of a transaction."""
     quoted = identifier(schema)
     is_valid = await connection.fetchval(_IS_VALID.format(name="$1"), f"{quoted}.record_link")
     if is_valid:

@@ -1,14 +1,40 @@
-"""The numbered migrations of a PostgreSQL journal. A new journal runs all of them."""
+"""The numbered migrations of a PostgreSQL journal. A new journal runs all of them.
+
+The SQL of a released migration never changes. To add a table, append a revision to ``REVISIONS``, and end it with
+``_copy_grants``.
+"""
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from actorkit.journal.postgres.links import LINKS
-from actorkit.journal.postgres.packing import DOMAINS
-from actorkit.journal.postgres.removed_ids import REMOVED_IDS
 
-__all__ = ["REVISIONS", "STEPS"]
+__all__ = ["REVISIONS", "STEPS", "TABLES"]
+
+
+def _copy_grants(tables: str, *, like: tuple[str, ...] = ("record",)) -> str:
+    """Return SQL that gives each role the privileges on the new ``tables`` that it has on any of the tables ``like``.
+
+    Without it, nodes whose role does not own the tables could not use the new ones until an operator granted access.
+    """
+    sources = "\n        UNION ".join(
+        "SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)\n"  # noqa: S608 - our own constants
+        f"        WHERE oid = '{source}'::regclass AND grantee <> relowner"
+        for source in like
+    )
+    return f"""DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN {sources}
+    LOOP
+        EXECUTE format('GRANT %s ON {tables} TO %s', granted.privilege_type,
+            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
+    END LOOP;
+END $$;"""
+
 
 _FIRST: Final = """
 CREATE TABLE meta(name text PRIMARY KEY, value bigint NOT NULL);
@@ -41,7 +67,10 @@ CREATE TABLE form(
 CREATE UNIQUE INDEX form_key ON form(type, event, version, sha256(form));
 CREATE TABLE release(number bigint PRIMARY KEY, digest bytea NOT NULL UNIQUE);
 """
-"""``due`` holds reminders, and lanes without their messages. ``refused.number`` is null for reminders."""
+"""The first tables. ``due`` has a row for each reminder and each channel. ``refused.number`` is null for reminders.
+
+A stream's ``id`` is the ``log`` value of its first record, so that a client can choose it without asking the server.
+"""
 
 _INBOX: Final = """
 CREATE TABLE inbox(
@@ -61,7 +90,7 @@ BEGIN
 END $$;
 CREATE TRIGGER posted AFTER INSERT ON inbox FOR EACH STATEMENT EXECUTE FUNCTION posted();
 """
-"""The commands that others insert in transactions of their own."""
+"""The inbox, into which other programs insert commands within their own transactions."""
 
 _RUNS: Final = """
 CREATE TABLE run(
@@ -70,7 +99,9 @@ CREATE TABLE run(
 CREATE INDEX run_phase ON run(type, phase, step, begun_us, stream);
 CREATE INDEX run_active ON run(shard, stream) WHERE shard IS NOT NULL;
 """
-"""``run.shard`` is null where nobody has to go on with the run."""
+"""The table of workflow runs. ``run.shard`` is null unless the run is active, so that its shard's owner must execute
+it.
+"""
 
 _BATCHES: Final = """
 CREATE TYPE batch_head AS (shard integer, was_epoch bigint, was_head bigint, head bigint);
@@ -86,14 +117,17 @@ CREATE TYPE batch_note AS (
     stream bytea, type bytea, phase bytea, step bytea, begun_us bigint, changed_us bigint, tries bigint, why bytea,
     shard integer);
 """
-"""The rows that a batch travels as; ``n`` is the place of an append in it. Arrays of rows cost the client less than
-an array for each column. They are not the tables' own types, so that those can get more columns."""
+"""The row types in which a batch is sent to the server. The column ``n`` is an append's index in the batch.
+
+Arrays of rows cost the client less than an array for each column. These types are separate from the tables' own row
+types, so that the tables can get more columns.
+"""
 
 STEPS: Final = (_FIRST, _INBOX, _RUNS, _BATCHES)
-"""The SQL that makes each version of the tables out of the one before; the first, out of nothing.
+"""The migrations that raise ``meta.schema``, in order. The first one creates the journal.
 
-A step that was released stays as it is. Nodes of the release before run on while it is done, and after it: it adds, and
-leaves to a later one to take away. A function whose parameters change in name, or whose result does, is dropped here.
+Nodes of the previous release keep running during and after a step. So a step only adds, and leaves removal to a later
+release. A step must drop any server function whose parameter names or result type change.
 """
 
 _REPLICATION: Final = """
@@ -119,27 +153,18 @@ CREATE TRIGGER old_member BEFORE INSERT OR UPDATE ON member FOR EACH ROW
 """
 """Rejects heartbeats of release 0.1.1 once the journal uses a feature. See ``actorkit.journal.features``."""
 
-_REMOVAL: Final = """
+_REMOVAL: Final = f"""
 CREATE TABLE gap(last bigint PRIMARY KEY, first bigint NOT NULL, epoch bigint NOT NULL);
 CREATE TABLE origin(
     stream bytea, sequence bigint, time_us bigint NOT NULL, pending_type bytea, PRIMARY KEY (stream, sequence));
 CREATE INDEX origin_pending ON origin(pending_type, time_us, stream, sequence) WHERE pending_type IS NOT NULL;
-DO $$
-DECLARE
-    granted record;
-BEGIN
-    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'record'::regclass AND grantee <> relowner
-    LOOP
-        EXECUTE format('GRANT %s ON gap, origin TO %s', granted.privilege_type,
-            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
-    END LOOP;
-END $$;
+{_copy_grants("gap, origin")}
 """
-"""See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
-type until the records before the origin are removed. Each role gets the privileges that it has on ``record``."""
+"""Gaps and stream starts (``origin``); see ``actorkit.journal.removal``. ``first`` and ``last`` are values of
+``record.log``. ``pending_type`` is the entity type until the records before the stream start are removed.
+"""
 
-_ARCHIVE: Final = """
+_ARCHIVE: Final = f"""
 CREATE TABLE archive(id integer PRIMARY KEY, location text NOT NULL);
 CREATE TABLE segment(
     shard integer, first bigint NOT NULL, last bigint, name text NOT NULL, size_bytes bigint NOT NULL,
@@ -148,35 +173,30 @@ CREATE TABLE archived(
     stream bigint REFERENCES stream ON DELETE CASCADE, segment bigint, shard integer NOT NULL,
     last_sequence bigint NOT NULL, keyed_us bigint, start bigint NOT NULL, size_bytes bigint NOT NULL,
     checksum bigint NOT NULL, keys bytea NOT NULL, PRIMARY KEY (stream, segment));
-DO $$
-DECLARE
-    granted record;
-BEGIN
-    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'record'::regclass AND grantee <> relowner
-    LOOP
-        EXECUTE format('GRANT %s ON archive, segment, archived TO %s', granted.privilege_type,
-            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
-    END LOOP;
-END $$;
+{_copy_grants("archive, segment, archived")}
 """
-"""See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
+"""The archive's index; see ``actorkit.journal.archive.index``. ``archived.segment`` is the segment's ``last`` position.
+"""
 
-_GAP_PAGES: Final = """
-CREATE TABLE gap_page(first bigint PRIMARY KEY, epoch bigint NOT NULL, bits bytea NOT NULL);
-DO $$
-DECLARE
-    granted record;
-BEGIN
-    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'gap'::regclass AND grantee <> relowner
-    LOOP
-        EXECUTE format('GRANT %s ON gap_page TO %s', granted.privilege_type,
-            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
-    END LOOP;
-END $$;
+_DOMAINS: Final = """
+CREATE DOMAIN packed_heads AS batch_head[];
+CREATE DOMAIN packed_records AS batch_record[];
 """
-"""See ``actorkit.journal.packed_gaps``. Each role gets the privileges that it has on ``gap``."""
+"""The domains that let a batch travel in binary form. See ``actorkit._postgres.packed``."""
+
+_REMOVED_IDS: Final = f"""
+CREATE TABLE removed_id(
+    first bigint PRIMARY KEY, version bigint NOT NULL, base bigint NOT NULL, entries bytea NOT NULL);
+INSERT INTO removed_id SELECT 0, 0, count(*), ''::bytea FROM meta WHERE name = 'feature:retention';
+{_copy_grants("removed_id", like=("shard", "record"))}
+"""  # noqa: S608 - our own constants
+"""The counts of removed run ids. See ``actorkit.journal.removed_ids``."""
+
+_GAP_PAGES: Final = f"""
+CREATE TABLE gap_page(first bigint PRIMARY KEY, epoch bigint NOT NULL, bits bytea NOT NULL);
+{_copy_grants("gap_page", like=("gap",))}
+"""
+"""Gaps that are packed into bitmaps. See ``actorkit.journal.packed_gaps``."""
 
 REVISIONS: Final = (
     _REPLICATION,
@@ -184,10 +204,13 @@ REVISIONS: Final = (
     _REMOVAL,
     _ARCHIVE,
     LINKS,
-    DOMAINS,
-    REMOVED_IDS,
+    _DOMAINS,
+    _REMOVED_IDS,
     _GAP_PAGES,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.
 """
+
+TABLES: Final = tuple(re.findall(r"CREATE TABLE (\w+)", "".join((*STEPS, *REVISIONS))))
+"""The names of all tables, including those of revisions."""

@@ -1,23 +1,33 @@
-"""Pending messages, reminders and rejected calls in PostgreSQL. See ``events`` for how the queries are written."""
+"""The outbox in PostgreSQL: pending messages, reminders and rejected calls.
+
+The table ``due`` has one row for each reminder, and one for each channel (column ``lane``). The table ``message`` has
+the channels' messages. Only the receiver deletes messages, and only the sender writes its channels, each under the lock
+of its own shard. The one row that both need is that of a channel that has become empty: the receiver deletes it, unless
+the sender has locked it. See ``log`` for how the queries are written.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
+from actorkit.errors import JournalError
 from actorkit.journal.checks import LANE_MAX_BYTES, LANE_MAX_CALLS, first_calls
-from actorkit.journal.protocols import Due, DuePage
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
 
-__all__ = ["FIND_DUE", "FUNCTIONS", "READ_CALLS", "READ_REFUSED", "UNSETTLED", "chosen_of", "due_of"]
+__all__ = ["FUNCTIONS", "PostgresOutbox"]
 
-READ_REFUSED: Final = (
+_READ_REJECTED: Final = (
     "SELECT id, sender, target, call, refusal, time_us FROM refused WHERE id > $1 ORDER BY id LIMIT $2"
 )
 
-FIND_DUE: Final = """
+_FIND_DUE: Final = """
     WITH asked AS MATERIALIZED (
         SELECT shard, (SELECT min(at_us) FROM due WHERE due.shard = each.shard) AS first_us
         FROM unnest($1::integer[]) AS each(shard)),
@@ -32,9 +42,11 @@ FIND_DUE: Final = """
         FROM due WHERE due.shard = asked.shard AND (stream, name, lane) NOT IN (SELECT * FROM skipped)
         ORDER BY at_us LIMIT CASE WHEN first_us <= $2 THEN part.rows + 1 ELSE 1 END) AS found
     WHERE first_us IS NOT NULL"""
-"""Finds for each shard in $1 its part of a page of $3 rows, and one more, which says when the next is due."""
+"""Finds each shard's share of a page of $3 rows, plus one row that shows when the shard's next entry is due. The column
+``full`` is false for a channel without messages.
+"""
 
-READ_CALLS: Final = f"""
+_READ_CALLS: Final = f"""
     SELECT n, number, call FROM (
         SELECT n, number, call, sum(octet_length(call)) OVER (ORDER BY n, number) AS total
         FROM (
@@ -51,9 +63,9 @@ READ_CALLS: Final = f"""
             ) AS each) AS every
         WHERE bytes <= {LANE_MAX_BYTES} OR place = 1) AS fitting
     WHERE total <= $4 OR n = 1 ORDER BY n, number"""  # noqa: S608 - our own constants
-"""The calls of lanes and reminders, as far as they fit into $4 bytes; those of the first one in any case."""
+"""Reads the calls of channels and reminders, up to $4 bytes in total. The calls of the first entry are always read."""
 
-UNSETTLED: Final = """
+_UNACKNOWLEDGED: Final = """
     SELECT CASE WHEN name IS NULL
         THEN (SELECT true FROM message WHERE sender = wanted.sender AND message.number = wanted.number LIMIT 1)
         ELSE (SELECT true FROM due
@@ -62,8 +74,8 @@ UNSETTLED: Final = """
     FROM unnest($1::bytea[], $2::bigint[], $3::bytea[]) WITH ORDINALITY AS wanted(sender, number, name, n) ORDER BY n"""
 
 FUNCTIONS: Final = """
--- Does one after another what the appends of a batch settle and owe; returns those whose message is not the first of
--- its lane. Each row is found by an index, whatever the planner believed of the tables when they were small.
+-- Applies a batch's changes to the outbox and its stream starts, in order. Returns the appends whose message is not the
+-- first of its channel. Each row is found by an index, whatever the planner assumed while the tables were small.
 CREATE OR REPLACE FUNCTION owe(changes batch_owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
 DECLARE
     op batch_owed;
@@ -73,7 +85,7 @@ BEGIN
     FOREACH op IN ARRAY changes LOOP
         CASE op.kind
         WHEN 'send' THEN
-            -- The lane first: whoever would delete it, since it has become empty, waits for its lock or has it.
+            -- Lock the channel first, so that a receiver cannot delete it as empty while the message is inserted.
             INSERT INTO due VALUES (true, op.stream, op.name, op.shard, op.at_us, 0, NULL)
                 ON CONFLICT (lane, stream, name) DO UPDATE SET at_us = excluded.at_us, tries = 0
                 WHERE NOT EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
@@ -113,13 +125,13 @@ BEGIN
                 AND EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
         END CASE;
     END LOOP;
-    -- Last, so that nobody waits for a lock who has one that others may wait for.
+    -- Last, so that this transaction never waits for a lock while it holds that of another sender's channel.
     IF cardinality(emptied) > 0 THEN
         PERFORM tidy(emptied, emptied_names);
     END IF;
 END $$;
 
--- Deletes those of the lanes that are empty, unless their sender is at them.
+-- Deletes each of these channels that is empty, unless its sender has locked it.
 CREATE OR REPLACE FUNCTION tidy(streams bytea[], names bytea[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     empty record;
@@ -127,7 +139,7 @@ BEGIN
     FOR empty IN SELECT * FROM unnest(streams, names) AS each(stream, name) LOOP
         PERFORM FROM due WHERE lane AND stream = empty.stream AND name = empty.name FOR UPDATE SKIP LOCKED;
         IF FOUND THEN
-            -- By a new look: a message may have come before the lock.
+            -- Check again: a message may have arrived before the lock was taken.
             DELETE FROM due WHERE lane AND stream = empty.stream AND name = empty.name
                 AND NOT EXISTS (SELECT FROM message WHERE sender = empty.stream AND target = empty.name);
         END IF;
@@ -149,12 +161,60 @@ END $$;
 """
 
 
-def chosen_of(
+class PostgresOutbox:
+    """The ``Outbox`` of a PostgreSQL journal."""
+
+    def __init__(self, connections: Connections, *, replay_max_bytes: int) -> None:
+        self._connections = connections
+        self._replay_max_bytes = replay_max_bytes
+
+    async def read_due(
+        self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
+    ) -> DuePage:
+        skipped = [
+            [stored_name(stream) for stream, _, _ in skip],
+            [stored_name(name) for _, name, _ in skip],
+            [lane for _, _, lane in skip],
+        ]
+        limit = max(limit, 0)
+        rows = await self._connections.read(_FIND_DUE, list(shards), until_us, limit, *skipped)
+        chosen, next_us, empty = _choose(rows, until_us, limit)
+        if empty:
+            # Deleting empty channels is optional, and fails on a read-only store.
+            with suppress(JournalError):
+                await self._connections.write(
+                    "SELECT {schema}.tidy($1, $2) WHERE {guard}", [row[2] for row in empty], [row[3] for row in empty]
+                )
+        if not chosen:
+            return DuePage([], next_us)
+        columns = [[row[column] for row in chosen] for column in (2, 3, 4)]
+        return _page_of(chosen, next_us, await self._connections.read(_READ_CALLS, *columns, self._replay_max_bytes))
+
+    async def unacknowledged(self, settlements: Sequence[Settlement]) -> list[bool]:
+        columns = (
+            [stored_name(each.sender) for each in settlements],
+            [each.number for each in settlements],
+            [None if each.name is None else stored_name(each.name) for each in settlements],
+        )
+        return [row[0] for row in await self._connections.read(_UNACKNOWLEDGED, *columns)]
+
+    async def read_rejected(self, *, after: int, limit: int) -> list[RefusedCall]:
+        rows = await self._connections.read(_READ_REJECTED, after, max(limit, 0))
+        return [RefusedCall(id, sender.decode(), target.decode(), *rest) for id, sender, target, *rest in rows]
+
+    async def retry_rejected(self, id: int) -> bool:
+        return bool((await self._connections.write("SELECT {schema}.retry_refused($1) WHERE {guard}", id))[0][0])
+
+    async def drop_rejected(self, id: int) -> bool:
+        return bool(await self._connections.write("DELETE FROM refused WHERE id = $1 RETURNING id", id))
+
+
+def _choose(
     rows: Sequence[Sequence[Any]], until_us: int, limit: int
 ) -> tuple[list[Sequence[Any]], dict[int, int], list[Sequence[Any]]]:
-    """Chooses among what ``FIND_DUE`` has found: the oldest, each shard's part at most.
+    """Choose the oldest rows of ``_FIND_DUE``, up to each shard's share.
 
-    Returns those, when more is due in each shard, and the lanes that are empty.
+    Return the chosen rows, the time at which each shard's next entry is due, and the rows of empty channels.
     """
     chosen: list[Sequence[Any]] = []
     next_us: dict[int, int] = {}
@@ -172,8 +232,11 @@ def chosen_of(
     return chosen, next_us, empty
 
 
-def due_of(chosen: Sequence[Sequence[Any]], next_us: dict[int, int], calls: Sequence[Sequence[Any]]) -> DuePage:
-    """The page of what was chosen. What has no calls did not fit, or was handled meanwhile: there is more to read."""
+def _page_of(chosen: Sequence[Sequence[Any]], next_us: dict[int, int], calls: Sequence[Sequence[Any]]) -> DuePage:
+    """Build the page from the chosen rows and their calls.
+
+    A row without calls did not fit into the page, or was handled meanwhile. Its shard is reported as still due.
+    """
     found = {n: first_calls((number, call) for _, number, call in group) for n, group in groupby(calls, itemgetter(0))}
     page = DuePage([], next_us)
     for n, (at_us, shard, stream, name, lane, tries, _, _) in enumerate(chosen, 1):

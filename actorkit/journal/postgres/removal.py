@@ -1,16 +1,26 @@
-"""Origins, gaps and the removal of records in PostgreSQL. See ``events`` for how the queries are written."""
+"""Stream starts (table ``origin``), gaps and the removal of records in PostgreSQL.
+
+``actorkit.journal.removal`` explains the terms. See ``log`` for how the queries are written.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.removal import Removal
+from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.packed_gaps import with_packed
+from actorkit.journal.parts import GapTables
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.log import recorded
+from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.postgres.schemas import PostgresSchemas
+from actorkit.journal.records import Gap, PendingOrigin, Recorded, Removal
 
-__all__ = ["FIND_ORIGIN", "FUNCTIONS", "READ_GAPS", "READ_ORIGINS", "READ_OUTCOMES", "REMOVE", "arguments_of"]
+__all__ = ["FUNCTIONS", "PostgresRemovals"]
 
-READ_GAPS: Final = f"""
+_READ_GAPS: Final = f"""
     SELECT (found.last >> {POSITION_BITS})::integer, found.first & {POSITION_MASK}, found.last & {POSITION_MASK}, epoch
     FROM unnest($1::bigint[], $2::bigint[]) AS asked(after, until) CROSS JOIN LATERAL (
         (SELECT * FROM gap WHERE last > after AND last < until ORDER BY last LIMIT until - after)
@@ -18,20 +28,20 @@ READ_GAPS: Final = f"""
         (SELECT * FROM gap WHERE last >= until ORDER BY last LIMIT 1)) AS found
     WHERE found.first <= until ORDER BY found.last"""  # noqa: S608 - our own constants
 
-FIND_ORIGIN: Final = """SELECT sequence FROM origin WHERE stream = $1 AND sequence <= $2 AND time_us <= $3
+_FIND_ORIGIN: Final = """SELECT sequence FROM origin WHERE stream = $1 AND sequence <= $2 AND time_us <= $3
     ORDER BY sequence DESC LIMIT 1"""
 
-READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
+_READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
     WHERE pending_type = $1 AND time_us <= $2 AND (time_us, stream, sequence) > ($3, $4, $5)
     ORDER BY time_us, stream, sequence LIMIT $6"""
 
-READ_OUTCOMES: Final = f"""
+_READ_OUTCOMES: Final = f"""
     SELECT log, $1::bytea, 0::bigint, type, version, payload, time_us, epoch, metadata, key, outcome FROM (
         SELECT * FROM record WHERE stream = (SELECT id FROM stream WHERE name = $1) AND sequence IS NULL OFFSET 0
     ) AS outcomes
     WHERE log & {POSITION_MASK} > $2 AND log & {POSITION_MASK} < $3 ORDER BY log LIMIT $4"""  # noqa: S608
 
-REMOVE: Final = "SELECT * FROM {schema}.remove_records($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) WHERE {guard}"
+_REMOVE: Final = "SELECT * FROM {schema}.remove_records($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) WHERE {guard}"
 
 FUNCTIONS: Final = f"""
 -- Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch.
@@ -50,7 +60,7 @@ BEGIN
     END IF;
 END $$;
 
--- Adds gaps to an unfinished copy, in place of the smaller gaps and the records that it has there.
+-- Adds gaps to an unfinished copy, in place of the smaller gaps and the records that they cover.
 CREATE OR REPLACE FUNCTION copy_gaps(lasts bigint[], firsts bigint[], epochs bigint[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -120,8 +130,46 @@ END $$;
 """  # noqa: S608 - our own constant
 
 
-def arguments_of(removals: Sequence[Removal]) -> list[list[Any]]:
-    """The arguments of ``REMOVE``."""
+class PostgresRemovals:
+    """The ``Removals`` of a PostgreSQL journal."""
+
+    def __init__(
+        self, connections: Connections, schemas: PostgresSchemas, gap_tables: GapTables, archive: ArchiveReader
+    ) -> None:
+        self._connections = connections
+        self._schemas = schemas
+        self._gap_tables = gap_tables
+        self._archive = archive
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        if not await self._schemas.uses_removal():
+            return []
+        wanted = log_ranges(ranges)
+        rows = await self._connections.read(_READ_GAPS, [each[0] for each in wanted], [each[1] for each in wanted])
+        return await with_packed(self._gap_tables, [Gap(*row) for row in rows], ranges)
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        rows = await self._read_if_used(_FIND_ORIGIN, stored_name(stream), max_sequence, max_time_us)
+        return rows[0][0] if rows else 0
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        place = after.time_us, stored_name(after.stream), after.sequence
+        rows = await self._read_if_used(_READ_ORIGINS, stored_name(type), until_us, *place, limit)
+        return [PendingOrigin(time_us, stream.decode(), sequence) for time_us, stream, sequence in rows]
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        rows = await self._connections.read(_READ_OUTCOMES, stored_name(stream), after, before, limit)
+        return await self._archive.outcomes([recorded(row) for row in rows], stream, after, before, limit)
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        return [row[0] for row in await self._connections.write(_REMOVE, *_arguments_of(removals))]
+
+    async def _read_if_used(self, statement: str, *arguments: object) -> list[Any]:
+        return await self._connections.read(statement, *arguments) if await self._schemas.uses_removal() else []
+
+
+def _arguments_of(removals: Sequence[Removal]) -> list[list[Any]]:
+    """Return the arguments of ``_REMOVE``: eight arrays with one element for each removal, and three for their gaps."""
     rows: list[tuple[Any, ...]] = []
     gaps: list[tuple[int, int, int]] = []
     for each in removals:

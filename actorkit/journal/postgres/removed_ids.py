@@ -3,41 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
-from actorkit.journal.removed_ids import IdPage
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.records import IdPage
 
-__all__ = ["HAS_TABLE", "READ", "REMOVED_IDS", "WRITE", "arguments_of"]
+__all__ = ["PostgresRemovedIds"]
 
-REMOVED_IDS: Final = """
-CREATE TABLE removed_id(
-    first bigint PRIMARY KEY, version bigint NOT NULL, base bigint NOT NULL, entries bytea NOT NULL);
-INSERT INTO removed_id SELECT 0, 0, count(*), ''::bytea FROM meta WHERE name = 'feature:retention';
-DO $$
-DECLARE
-    granted record;
-BEGIN
-    FOR granted IN SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'shard'::regclass AND grantee <> relowner
-        UNION SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'record'::regclass AND grantee <> relowner
-    LOOP
-        EXECUTE format('GRANT %s ON removed_id TO %s', granted.privilege_type,
-            CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
-    END LOOP;
-END $$;
-"""
-"""The revision that creates the table. Each role gets the privileges that it has on ``shard`` or ``record``."""
+_HAS_TABLE: Final = "SELECT to_regclass('removed_id') IS NOT NULL"
 
-HAS_TABLE: Final = "SELECT to_regclass('removed_id') IS NOT NULL"
-
-READ: Final = """
+_READ: Final = """
     SELECT DISTINCT ON (first) found.* FROM unnest($1::bigint[]) AS asked(fingerprint) CROSS JOIN LATERAL (
         SELECT * FROM removed_id WHERE first <= fingerprint ORDER BY first DESC LIMIT 1) AS found
     ORDER BY first"""
 
 # The pages are locked in order, so that two nodes cannot deadlock.
-WRITE: Final = """
+_WRITE: Final = """
     WITH given AS MATERIALIZED (
         SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[], $5::bytea[])
             AS each(changed, first, version, base, entries)),
@@ -48,7 +29,19 @@ WRITE: Final = """
         ON CONFLICT (first) DO UPDATE SET version = excluded.version, entries = excluded.entries"""
 
 
-def arguments_of(groups: Sequence[Sequence[IdPage]]) -> list[list[Any]]:
-    """The arguments of ``WRITE``."""
-    rows = [(pages[0].first, *page) for pages in groups for page in pages]
-    return [[row[n] for row in rows] for n in range(5)]
+class PostgresRemovedIds:
+    """The ``RemovedIds`` of a PostgreSQL journal."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._has_table = False
+
+    async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
+        # Another process may run the revision that creates the table at any time.
+        self._has_table = self._has_table or (await self._connections.read(_HAS_TABLE))[0][0]
+        rows = await self._connections.read(_READ, list(fingerprints)) if self._has_table else []
+        return [IdPage(*row) for row in rows]
+
+    async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
+        rows = [(pages[0].first, *page) for pages in groups for page in pages]
+        await self._connections.write(_WRITE, *([row[n] for row in rows] for n in range(5)))

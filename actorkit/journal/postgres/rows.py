@@ -1,94 +1,168 @@
-"""The rows of a journal in PostgreSQL as all engines have them, for copies."""
+"""Reads and writes a PostgreSQL journal's tables as the rows that ``actorkit journal copy`` moves between engines."""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.packed_gaps import all_rows
+from actorkit.journal.parts import GapTables
 from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.postgres.connections import Connections, Contradiction
+from actorkit.journal.postgres.schemas import PostgresSchemas
+from actorkit.journal.records import Row
 
-__all__ = ["ADD", "CLEAR", "READ"]
+__all__ = ["PostgresRows"]
 
-READ: Final = {
-    "message": """
-        SELECT sender, target, number, shard, at_us, tries, message.call FROM message CROSS JOIN LATERAL (
-            SELECT * FROM due WHERE lane AND stream = sender AND name = target LIMIT 1) AS lane
-        WHERE (sender, target, number) > ($1, $2, $3) ORDER BY sender, target, number LIMIT $4""",
-    "reminder": """
-        SELECT stream, name, shard, at_us, call FROM due WHERE NOT lane AND (lane, stream, name) > (false, $1, $2)
-        ORDER BY lane, stream, name LIMIT $3""",
-    "run": "SELECT * FROM run WHERE stream > $1 ORDER BY stream LIMIT $2",
-    "refused": """
-        SELECT id, shard, sender, target, number, call, refusal, time_us FROM refused WHERE id > $1 ORDER BY id LIMIT $2
-        """,
-    "form": """
-        SELECT * FROM form WHERE (type, event, version, form) > ($1, $2, $3, $4)
-        ORDER BY type, event, version, form LIMIT $5""",
-    "release": "SELECT * FROM release WHERE number > $1 ORDER BY number LIMIT $2",
-    "removed_id": "SELECT * FROM removed_id WHERE first > $1 ORDER BY first LIMIT $2",
-    "origin": "SELECT * FROM origin WHERE (stream, sequence) > ($1, $2) ORDER BY stream, sequence LIMIT $3",
+
+class _Table(NamedTuple):
+    """The SQL that copies one kind of row."""
+
+    add: str
+    """The statement that adds rows. It takes one array for each column."""
+    read: str = ""
+    """The query for a page of rows, if a copy reads them here. It takes the key after which to start, and a limit."""
+    cleared: str = ""
+    """The table that ``clear_rows`` empties, if any."""
+
+
+_TABLES: Final = {
+    "record": _Table(
+        add=f"""
+            WITH given AS MATERIALIZED (
+                SELECT shard::bigint << {POSITION_BITS} | position AS log, * FROM unnest(
+                    $1::integer[], $2::bigint[], $3::bytea[], $4::bigint[], $5::bytea[], $6::bigint[], $7::bytea[],
+                    $8::bigint[], $9::bigint[], $10::bytea[], $11::bytea[], $12::bytea[]) AS each(
+                    shard, position, name, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)),
+            advanced AS (
+                UPDATE shard SET head = last.position
+                FROM (SELECT shard, max(position) AS position FROM given GROUP BY shard) AS last
+                WHERE shard.shard = last.shard),
+            created AS (
+                INSERT INTO stream SELECT min(log), name FROM given GROUP BY name ON CONFLICT (name) DO NOTHING
+                RETURNING id, name)
+            INSERT INTO record
+                SELECT log, id, nullif(sequence, 0), version, time_us, epoch, type, payload, metadata, key, outcome
+                FROM given JOIN (
+                    SELECT * FROM created UNION ALL SELECT * FROM stream WHERE name = ANY($3)
+                ) AS known USING (name)""",  # noqa: S608
+    ),
+    "message": _Table(
+        read="""
+            SELECT sender, target, number, shard, at_us, tries, message.call FROM message CROSS JOIN LATERAL (
+                SELECT * FROM due WHERE lane AND stream = sender AND name = target LIMIT 1) AS lane
+            WHERE (sender, target, number) > ($1, $2, $3) ORDER BY sender, target, number LIMIT $4""",
+        add="""
+            WITH given AS MATERIALIZED (
+                SELECT * FROM unnest(
+                    $1::bytea[], $2::bytea[], $3::bigint[], $4::integer[], $5::bigint[], $6::bigint[], $7::bytea[])
+                    AS each(sender, target, number, shard, at_us, tries, call)),
+            lanes AS (
+                INSERT INTO due SELECT DISTINCT true, sender, target, shard, at_us, tries, NULL::bytea FROM given
+                ON CONFLICT DO NOTHING)
+            INSERT INTO message SELECT sender, target, number, call FROM given""",
+        cleared="message",
+    ),
+    "reminder": _Table(
+        read="""
+            SELECT stream, name, shard, at_us, call FROM due WHERE NOT lane AND (lane, stream, name) > (false, $1, $2)
+            ORDER BY lane, stream, name LIMIT $3""",
+        add="""
+            INSERT INTO due SELECT false, stream, name, shard, at_us, 0, call
+            FROM unnest($1::bytea[], $2::bytea[], $3::integer[], $4::bigint[], $5::bytea[])
+                AS each(stream, name, shard, at_us, call)""",
+        cleared="due",
+    ),
+    "run": _Table(
+        read="SELECT * FROM run WHERE stream > $1 ORDER BY stream LIMIT $2",
+        add="""
+            INSERT INTO run SELECT * FROM unnest(
+                $1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[],
+                $8::bytea[], $9::integer[])""",
+        cleared="run",
+    ),
+    "refused": _Table(
+        read="""
+            SELECT id, shard, sender, target, number, call, refusal, time_us FROM refused
+            WHERE id > $1 ORDER BY id LIMIT $2""",
+        add="""
+            WITH added AS (
+                INSERT INTO refused OVERRIDING SYSTEM VALUE SELECT * FROM unnest(
+                    $1::bigint[], $2::integer[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bytea[], $7::bytea[],
+                    $8::bigint[])
+                RETURNING id)
+            SELECT setval(pg_get_serial_sequence('refused', 'id'), max(id)) FROM added""",
+        cleared="refused",
+    ),
+    "form": _Table(
+        read="""
+            SELECT * FROM form WHERE (type, event, version, form) > ($1, $2, $3, $4)
+            ORDER BY type, event, version, form LIMIT $5""",
+        add="INSERT INTO form SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::bytea[], $5::bigint[])",
+        cleared="form",
+    ),
+    "release": _Table(
+        read="SELECT * FROM release WHERE number > $1 ORDER BY number LIMIT $2",
+        add="INSERT INTO release SELECT * FROM unnest($1::bigint[], $2::bytea[])",
+        cleared="release",
+    ),
+    "gap": _Table(
+        add="SELECT {schema}.copy_gaps($1, $2, $3) WHERE {guard}",
+    ),
+    "origin": _Table(
+        read="SELECT * FROM origin WHERE (stream, sequence) > ($1, $2) ORDER BY stream, sequence LIMIT $3",
+        add="INSERT INTO origin SELECT * FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])",
+    ),
+    "removed_id": _Table(
+        read="SELECT * FROM removed_id WHERE first > $1 ORDER BY first LIMIT $2",
+        add="""
+            INSERT INTO removed_id SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[])
+            ON CONFLICT (first) DO UPDATE
+            SET version = excluded.version, base = excluded.base, entries = excluded.entries""",
+    ),
+    "head": _Table(
+        add="""
+            UPDATE shard SET head = given.head FROM unnest($1::integer[], $2::bigint[]) AS given(shard, head)
+            WHERE shard.shard = given.shard""",
+    ),
+    "shard": _Table(
+        add="""
+            UPDATE shard SET epoch = given.epoch FROM unnest($1::integer[], $2::bigint[]) AS given(shard, epoch)
+            WHERE shard.shard = given.shard""",
+    ),
+    "meta": _Table(
+        add="""
+            INSERT INTO meta SELECT convert_from(name, 'UTF8'), value
+            FROM unnest($1::bytea[], $2::bigint[]) AS each(name, value)
+            ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
+    ),
 }
 
-ADD: Final = {
-    "record": f"""
-        WITH given AS MATERIALIZED (
-            SELECT shard::bigint << {POSITION_BITS} | position AS log, * FROM unnest(
-                $1::integer[], $2::bigint[], $3::bytea[], $4::bigint[], $5::bytea[], $6::bigint[], $7::bytea[],
-                $8::bigint[], $9::bigint[], $10::bytea[], $11::bytea[], $12::bytea[]) AS each(
-                shard, position, name, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)),
-        advanced AS (
-            UPDATE shard SET head = last.position
-            FROM (SELECT shard, max(position) AS position FROM given GROUP BY shard) AS last
-            WHERE shard.shard = last.shard),
-        created AS (
-            INSERT INTO stream SELECT min(log), name FROM given GROUP BY name ON CONFLICT (name) DO NOTHING
-            RETURNING id, name)
-        INSERT INTO record
-            SELECT log, id, nullif(sequence, 0), version, time_us, epoch, type, payload, metadata, key, outcome
-            FROM given JOIN (
-                SELECT * FROM created UNION ALL SELECT * FROM stream WHERE name = ANY($3)) AS known USING (name)""",  # noqa: S608
-    "message": """
-        WITH given AS MATERIALIZED (
-            SELECT * FROM unnest(
-                $1::bytea[], $2::bytea[], $3::bigint[], $4::integer[], $5::bigint[], $6::bigint[], $7::bytea[])
-                AS each(sender, target, number, shard, at_us, tries, call)),
-        lanes AS (
-            INSERT INTO due SELECT DISTINCT true, sender, target, shard, at_us, tries, NULL::bytea FROM given
-            ON CONFLICT DO NOTHING)
-        INSERT INTO message SELECT sender, target, number, call FROM given""",
-    "reminder": """
-        INSERT INTO due SELECT false, stream, name, shard, at_us, 0, call
-        FROM unnest($1::bytea[], $2::bytea[], $3::integer[], $4::bigint[], $5::bytea[])
-            AS each(stream, name, shard, at_us, call)""",
-    "run": """
-        INSERT INTO run SELECT * FROM unnest(
-            $1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bytea[],
-            $9::integer[])""",
-    "refused": """
-        WITH added AS (
-            INSERT INTO refused OVERRIDING SYSTEM VALUE SELECT * FROM unnest(
-                $1::bigint[], $2::integer[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bytea[], $7::bytea[],
-                $8::bigint[])
-            RETURNING id)
-        SELECT setval(pg_get_serial_sequence('refused', 'id'), max(id)) FROM added""",
-    "form": "INSERT INTO form SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::bytea[], $5::bigint[])",
-    "release": "INSERT INTO release SELECT * FROM unnest($1::bigint[], $2::bytea[])",
-    "gap": "SELECT {schema}.copy_gaps($1, $2, $3) WHERE {guard}",
-    "origin": "INSERT INTO origin SELECT * FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])",
-    "removed_id": """
-        INSERT INTO removed_id SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[])
-        ON CONFLICT (first) DO UPDATE
-        SET version = excluded.version, base = excluded.base, entries = excluded.entries""",
-    "head": """
-        UPDATE shard SET head = given.head FROM unnest($1::integer[], $2::bigint[]) AS given(shard, head)
-        WHERE shard.shard = given.shard""",
-    "shard": """
-        UPDATE shard SET epoch = given.epoch FROM unnest($1::integer[], $2::bigint[]) AS given(shard, epoch)
-        WHERE shard.shard = given.shard""",
-    "meta": """
-        INSERT INTO meta SELECT convert_from(name, 'UTF8'), value
-        FROM unnest($1::bytea[], $2::bigint[]) AS each(name, value)
-        ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
-}
-"""The statement that adds rows to each table; it takes them column by column."""
 
-CLEAR: Final = "TRUNCATE message, due, run, refused, form, release"
+class PostgresRows:
+    """The operations of ``Maintenance`` that copy a journal."""
+
+    def __init__(self, connections: Connections, schemas: PostgresSchemas, gap_tables: GapTables) -> None:
+        self._connections = connections
+        self._schemas = schemas
+        self._gap_tables = gap_tables
+
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        if table == "gap":
+            return await all_rows(self._gap_tables, after=after[0], limit=limit)
+        return [tuple(row) for row in await self._connections.read(_TABLES[table].read, *after, limit)]
+
+    async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
+        try:
+            await self._connections.write(_TABLES[table].add, *map(list, zip(*rows, strict=True)))
+        except Contradiction as error:
+            raise JournalUnavailable(
+                f"Another process is copying into {self._connections.place} ({error}). Run only one copy at a time."
+            ) from error
+
+    async def clear_rows(self) -> None:
+        tables = [table.cleared for table in _TABLES.values() if table.cleared]
+        if await self._schemas.uses_removal():
+            tables.append("origin")
+        await self._connections.write(f"TRUNCATE {', '.join(tables)}")

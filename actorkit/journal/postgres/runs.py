@@ -1,16 +1,18 @@
-"""The table of workflow runs in PostgreSQL. See ``events`` for how the queries are written."""
+"""The table of workflow runs in PostgreSQL. See ``log`` for how the queries are written."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Final
 
-from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import RunEntry
+from actorkit.journal.checks import INT64_MAX, runs_after
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.records import RunEntry
 
-__all__ = ["ACTIVE_RUNS", "COUNT_RUNS", "READ_RUNS", "run_of"]
+__all__ = ["PostgresRuns", "run_of"]
 
-ACTIVE_RUNS: Final = """
+_ACTIVE_RUNS: Final = """
     SELECT stream FROM unnest($1::integer[]) AS asked(shard) CROSS JOIN LATERAL (
         SELECT stream FROM run WHERE run.shard = asked.shard AND stream > $2 ORDER BY stream LIMIT $3) AS active
     ORDER BY stream LIMIT $3"""
@@ -19,9 +21,9 @@ _NEXT_RUN = """SELECT * FROM run WHERE type = $1 AND phase = $2 AND (step, begun
     ORDER BY step, begun_us, stream LIMIT 1"""
 
 _ITS_PLACE = f"found.step, CASE WHEN found.begun_us <= $4 THEN found.begun_us ELSE {INT64_MAX} END, found.stream"
-"""The position from which the next run is looked for: behind its whole step where a run has begun too late."""
+"""The index key after which to look for the next run. If this run began after $4, the rest of its step is skipped."""
 
-READ_RUNS: Final = f"""
+_READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
         ({_NEXT_RUN.format(place="$5, $6, $7")})
         UNION ALL
@@ -29,12 +31,51 @@ READ_RUNS: Final = f"""
         WHERE $3::bytea IS NULL OR found.step = $3)
     SELECT stream, phase, step, tries, why, begun_us, changed_us FROM found
     WHERE begun_us <= $4 AND ($3 IS NULL OR step = $3) LIMIT $8"""  # noqa: S608 - our own constants
-"""Goes from one run to the next, so that what has begun too late is not read to find what has not."""
+"""Reads runs one index step at a time, so that it can skip the runs that began after $4 without reading them all."""
 
-COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
+_COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
+
+
+class PostgresRuns:
+    """The ``Runs`` of a PostgreSQL journal."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+
+    async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
+        rows = await self._connections.read(_ACTIVE_RUNS, list(shards), stored_name(after), max(limit, 0))
+        return [row[0].decode() for row in rows]
+
+    async def read_runs(
+        self,
+        type: str,
+        phase: str,
+        *,
+        step: str | None = None,
+        until_us: int | None = None,
+        after: tuple[str, int, str] | None = None,
+        limit: int,
+    ) -> list[RunEntry]:
+        after_step, after_us, after_stream = runs_after(step, after)
+        rows = await self._connections.read(
+            _READ_RUNS,
+            stored_name(type),
+            stored_name(phase),
+            None if step is None else stored_name(step),
+            INT64_MAX if until_us is None else until_us,
+            stored_name(after_step),
+            after_us,
+            stored_name(after_stream),
+            max(limit, 0),
+        )
+        return [run_of(row) for row in rows]
+
+    async def count_runs(self) -> dict[tuple[str, str], int]:
+        rows = await self._connections.read(_COUNT_RUNS)
+        return {(type.decode(), phase.decode()): count for type, phase, count in rows}
 
 
 def run_of(row: Sequence[Any]) -> RunEntry:
-    """The run that a row of ``READ_RUNS`` is."""
+    """Convert a row with the columns of ``_READ_RUNS`` to an entry."""
     stream, phase, step, tries, why, begun_us, changed_us = row
     return RunEntry(stream.decode(), phase.decode(), step.decode(), tries, why.decode(), begun_us, changed_us)

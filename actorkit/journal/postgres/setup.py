@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import os
-from typing import Final
+import re
+from typing import Final, NamedTuple
 
 import structlog
 
 from actorkit._postgres.driver import Connection, asyncpg, identifier
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, NamespaceMismatch
+from actorkit.journal.checks import check_finished, shards_of_new
 from actorkit.journal.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
+from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
-from actorkit.journal.postgres.schema import FUNCTIONS, NAMES
-from actorkit.journal.protocols import Feature
+from actorkit.journal.records import Feature
 
-__all__ = ["Setup"]
+__all__ = ["Opened", "Setup"]
 
 _log = structlog.get_logger("actorkit.journal")
 
+_NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))
+"""The names of all server functions, and of the tables that a journal has even without any revision."""
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
 _REVISIONS_FOR_FEATURES: Final = 6
-"""Features work without the later revisions, so a role that cannot run those keeps what it has."""
+"""The number of revisions that features need. A role that cannot run the later ones can still use features."""
 _REVISIONS_FOR_PACKING: Final = 8
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
@@ -39,8 +43,22 @@ _OWNS: Final = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 
 _SET_META: Final = "INSERT INTO meta VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
+class Opened(NamedTuple):
+    """The facts about a journal that ``Setup.open`` reads."""
+
+    shards: int
+    revision: int
+    identity: int
+    secret: bytes
+    inbox_channel: str
+    """The name of the inbox's notification channel, cut to the length that PostgreSQL allows."""
+    server_address: str | None
+    """The IP address that the server reports for itself, or ``None`` on a Unix socket."""
+    is_new: bool
+
+
 class Setup:
-    """The tables of one schema."""
+    """The journal's tables in one schema, accessed through a connection with an open transaction."""
 
     def __init__(self, connection: Connection, place: str, schema: str) -> None:
         self._connection = connection
@@ -48,26 +66,84 @@ class Setup:
         self._schema = schema
         self._quoted = identifier(schema)
 
-    async def find(self) -> bool:
-        """True if there is a journal. Waits for another process that is creating or upgrading it."""
+    async def open(self, shards: int | None, *, copy_of: int, read_only: bool) -> Opened:
+        """Create the journal if it is missing, check it, and run the missing revisions if the role may."""
+        connection = self._connection
+        if is_new := not await self._exists():
+            if read_only:
+                raise self._no_journal()
+            await self._create(shards_of_new(shards))
+        meta = await self._check(read_only=read_only)
+        if shards is not None and meta["shards"] != shards:
+            raise NamespaceMismatch("shards", meta["shards"], shards)
+        check_finished(self._place, meta["generation"], copy_of)
+        revision = meta.get("revision", 0)
+        return Opened(
+            shards=meta["shards"],
+            identity=meta.get("identity", 0),
+            secret=await connection.fetchval("SELECT secret FROM secret"),
+            inbox_channel=await connection.fetchval("SELECT ($1::text || '.inbox')::name", self._schema),
+            server_address=await connection.fetchval("SELECT host(inet_server_addr())"),
+            revision=revision if read_only else await self._try_to_revise(revision),
+            is_new=is_new,
+        )
+
+    async def find(self) -> None:
+        """Raise ``ConfigurationError`` if the schema holds no journal."""
+        if not await self._exists():
+            raise self._no_journal()
+
+    async def upgrade(self) -> None:
+        """Run the missing migrations of an existing journal."""
+        await self.find()
+        await self._migrate()
+
+    async def mark(self, feature: Feature, stopped: Heartbeats) -> int:
+        """Mark the journal as using a feature, after running the missing revisions. Return the journal's revision."""
+        connection = self._connection
+        await self._exists()
+        meta = await self._meta()
+        revision = await self._try_to_revise(meta.get("revision", 0))
+        if revision < (_REVISIONS_FOR_PACKING if feature == "packing" else _REVISIONS_FOR_FEATURES):
+            raise ConfigurationError(
+                f"{self._place} cannot use {feature} until its tables are upgraded. Run `actorkit journal upgrade` as "
+                "the owner of the tables, then try again."
+            )
+        if meta_name(feature) not in meta:
+            # These locks block joins and heartbeats until the commit, after which the trigger sees the mark.
+            await connection.execute("SELECT FROM meta WHERE name = 'joined' FOR UPDATE")
+            members = await connection.fetch("SELECT member, beats, record FROM member ORDER BY member FOR UPDATE")
+            check_stopped(feature, [(name.decode(), beats, record) for name, beats, record in members], stopped)
+            await connection.execute(_SET_META, meta_name(feature), 1)
+            await connection.execute(_SET_META, "schema", FEATURES_OFFSET + meta["schema"])
+        return revision
+
+    def _no_journal(self) -> ConfigurationError:
+        return ConfigurationError(
+            f"There is no journal in {self._schema} of {self._place}. Check the URL, or create one with "
+            "`actorkit journal init`."
+        )
+
+    async def _exists(self) -> bool:
+        """Return whether the schema holds a journal, after waiting for any process that is creating or upgrading it."""
         connection = self._connection
         if connection.get_server_version().major < _SERVER_OLDEST:
             raise ConfigurationError(
                 f"The server at {self._place} is too old. PostgreSQL {_SERVER_OLDEST} or newer is needed."
             )
         await connection.execute("SELECT pg_advisory_xact_lock(hashtext($1))", f"actorkit {self._schema}")
-        # By to_regclass, which fails without the privilege to use the schema.
+        # This statement fails if the role may not use the schema, which would otherwise look empty.
         await connection.execute("SELECT to_regclass($1)", f"{self._quoted}.meta")
-        return {"meta", "shard", "record"} <= {row[0] for row in await connection.fetch(_TAKEN, self._quoted, NAMES)}
+        return {"meta", "shard", "record"} <= {row[0] for row in await connection.fetch(_TAKEN, self._quoted, _NAMES)}
 
-    async def create(self, shards: int) -> None:
+    async def _create(self, shards: int) -> None:
         connection = self._connection
         if not await connection.fetchval(_MAY_CREATE, self._quoted):
             raise ConfigurationError(
                 f"{self._place} has no journal in {self._schema}, and the role {await self._role()} may not create "
                 "one. Run `actorkit journal init` with a role that has the CREATE privilege."
             )
-        # A role that may not create schemas may have been given one.
+        # The schema may exist already, for a role that may not create one.
         if not await connection.fetchval("SELECT to_regnamespace($1) IS NOT NULL", self._quoted):
             await connection.execute(f"CREATE SCHEMA {self._quoted}")
         try:
@@ -84,11 +160,13 @@ class Setup:
             INSERT INTO lease SELECT n, 0, '' FROM generate_series(0, {shards - 1}) AS n""")  # noqa: S608 - numbers
         await connection.execute("INSERT INTO secret VALUES ($1)", os.urandom(_SECRET_BYTES))
 
-    async def check(self, *, read_only: bool) -> dict[str, int]:
-        """Returns ``meta``. Raises ``ConfigurationError`` if this program cannot use the journal in this role."""
+    async def _check(self, *, read_only: bool) -> dict[str, int]:
+        """Return the rows of ``meta``. Raise ``ConfigurationError`` if this release or this role cannot use the
+        journal.
+        """
         connection, place, schema = self._connection, self._place, self._schema
         needed = ["SELECT"] if read_only else ["SELECT", "INSERT", "UPDATE", "DELETE"]
-        if missing := await connection.fetch(_MAY_NOT, self._quoted, NAMES, needed):
+        if missing := await connection.fetch(_MAY_NOT, self._quoted, _NAMES, needed):
             raise ConfigurationError(
                 f"At {place}, the role {await self._role()} lacks {', '.join(row[0] for row in missing)} in {schema}. "
                 f"Grant it {', '.join(needed)} on all tables of the schema, and EXECUTE on its functions."
@@ -99,7 +177,7 @@ class Setup:
                 f"{place} has version {meta['schema']} of the journal in {schema}, and this program needs "
                 f"{len(STEPS)}. Run `actorkit journal upgrade` with this URL. Running nodes are not interrupted."
             )
-        if unlogged := await connection.fetchval(_UNLOGGED, self._quoted, NAMES):
+        if unlogged := await connection.fetchval(_UNLOGGED, self._quoted, _NAMES):
             raise ConfigurationError(
                 f"At {place}, a crash would empty the unlogged table {unlogged} of {schema}. Run ALTER TABLE ... SET "
                 "LOGGED on it."
@@ -113,8 +191,7 @@ class Setup:
                 _log.warning("journal.not_durable", place=place, hint=hint)
         return meta
 
-    async def upgrade(self) -> None:
-        """Runs the missing migrations."""
+    async def _migrate(self) -> None:
         meta, connection = await self._meta(), self._connection
         version, revision = meta["schema"], meta.get("revision", 0)
         if version < len(STEPS) or revision < len(REVISIONS):
@@ -122,37 +199,17 @@ class Setup:
             await connection.execute("UPDATE meta SET value = value + $1 WHERE name = 'schema'", len(STEPS) - version)
             await connection.execute(_SET_META, "revision", max(revision, len(REVISIONS)))
 
-    async def mark(self, feature: Feature, stopped: Heartbeats) -> int:
-        """Marks the journal as using a feature, after running the missing revisions. Returns the revision."""
-        connection = self._connection
-        await self.find()
-        meta = await self._meta()
-        revision = await self.try_to_revise(meta.get("revision", 0))
-        if revision < (_REVISIONS_FOR_PACKING if feature == "packing" else _REVISIONS_FOR_FEATURES):
-            raise ConfigurationError(
-                f"{self._place} cannot use {feature} until its tables are upgraded. Run `actorkit journal upgrade` as "
-                "the owner of the tables, then try again."
-            )
-        if meta_name(feature) not in meta:
-            # These locks make nodes wait that are joining or sending a heartbeat. The trigger then sees the mark.
-            await connection.execute("SELECT FROM meta WHERE name = 'joined' FOR UPDATE")
-            members = await connection.fetch("SELECT member, beats, record FROM member ORDER BY member FOR UPDATE")
-            check_stopped(feature, [(name.decode(), beats, record) for name, beats, record in members], stopped)
-            await connection.execute(_SET_META, meta_name(feature), 1)
-            await connection.execute(_SET_META, "schema", FEATURES_OFFSET + meta["schema"])
-        return revision
-
-    async def try_to_revise(self, revision: int) -> int:
-        """Runs the missing revisions if the role may and nothing is in the way. Returns the journal's revision."""
+    async def _try_to_revise(self, revision: int) -> int:
+        """Run the missing revisions if the role may and the locks are free. Return the journal's revision."""
         if revision >= len(REVISIONS):
             return revision
         why = "the role does not own the tables"
         if await self._connection.fetchval(_OWNS):
             try:
                 async with self._connection.transaction():
-                    # Running nodes queue up behind a lock that is waited for.
+                    # While this transaction waits for a lock, the statements of running nodes queue up behind it.
                     await self._connection.execute("SET LOCAL lock_timeout = '500ms'")
-                    await self.upgrade()
+                    await self._migrate()
                 return len(REVISIONS)
             except asyncpg.PostgresError as error:
                 why = str(error)

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["DELETE_SNAPSHOTS", "FUNCTIONS", "READ_SNAPSHOTS"]
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.names import names_of_type, stored_name
+from actorkit.journal.records import StoredSnapshot
 
-READ_SNAPSHOTS: Final = """SELECT sequence, time_us, payload FROM snapshot
+__all__ = ["FUNCTIONS", "PostgresSnapshots"]
+
+_READ_SNAPSHOTS: Final = """SELECT sequence, time_us, payload FROM snapshot
     WHERE stream = $1 AND ($2::bigint IS NULL OR sequence <= $2) AND ($3::bigint IS NULL OR time_us <= $3)
     ORDER BY sequence DESC LIMIT $4"""
 
-DELETE_SNAPSHOTS: Final = """DELETE FROM snapshot WHERE (stream, sequence) IN (
+_DELETE_SNAPSHOTS: Final = """DELETE FROM snapshot WHERE (stream, sequence) IN (
         SELECT stream, sequence FROM snapshot WHERE stream >= $1 AND ($2::bytea IS NULL OR stream < $2) LIMIT $3)
     RETURNING sequence"""
 
@@ -25,3 +29,27 @@ BEGIN
         SELECT sequence FROM snapshot AS kept WHERE kept.stream = name ORDER BY sequence DESC LIMIT keep);
 END $$;
 """
+
+
+class PostgresSnapshots:
+    """The ``Snapshots`` of a PostgreSQL journal."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+
+    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
+        arguments = stored_name(snapshot.stream), snapshot.sequence, snapshot.time_us, snapshot.payload, max(keep, 0)
+        await self._connections.write("SELECT {schema}.save_snapshot($1, $2, $3, $4, $5) WHERE {guard}", *arguments)
+
+    async def load_snapshots(
+        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
+    ) -> list[StoredSnapshot]:
+        rows = await self._connections.read(
+            _READ_SNAPSHOTS, stored_name(stream), max_sequence, max_time_us, max(limit, 0)
+        )
+        return [StoredSnapshot(stream, *row) for row in rows]
+
+    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
+        first, end = (name, f"{name}\0") if "/" in name else names_of_type(name) if name else ("", None)
+        ends = stored_name(first), None if end is None else stored_name(end)
+        return len(await self._connections.write(_DELETE_SNAPSHOTS, *ends, max(limit, 0)))

@@ -16,13 +16,13 @@ from actorkit._postgres.driver import Connection, identifier
 from actorkit._postgres.session import CONFIRM_SQLSTATE
 from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.standby import StandbyState
+from actorkit.journal.records import StandbyState
 
-__all__ = ["read_state", "set_requirement"]
+__all__ = ["PostgresStandby"]
 
 _TABLES: Final = ("shard", "due", "run")
-"""Every acknowledged write changes one of these; a command that only sets a reminder leaves ``shard`` alone. They are
-listed in the order in which an append locks them."""
+"""The tables that get the trigger, in the order in which an append locks them. Every acknowledged write changes one of
+them; a command that only sets a reminder leaves ``shard`` alone."""
 
 _SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
 _NOT_NAMED: Final = (
@@ -58,7 +58,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- After a commit that did wait, this waits only for commits of other sessions that are under way.
+-- If the caller's commit did wait for the standby, this waits only for other sessions' commits in progress.
 CREATE OR REPLACE FUNCTION {{schema}}.standby_has_commits() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -96,20 +96,30 @@ _IS_REQUIRED: Final = "SELECT to_regprocedure($1 || '.standby_state()') IS NOT N
 _OWNS: Final = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'shard'::regclass"
 
 
-async def read_state(connections: Connections, schema: str) -> StandbyState:
-    ((required,),) = await connections.read(_IS_REQUIRED, identifier(schema))
-    if not required:
-        return StandbyState()
-    ((named, connected, visible, role),) = await connections.read("SELECT * FROM {schema}.standby_state()")
-    if not named:
-        return StandbyState(True, 0, _NOT_NAMED)
-    if not visible:
-        return StandbyState(True, 0, _NOT_VISIBLE.format(role=role))
-    return StandbyState(True, connected, "" if connected else _NOT_CONNECTED)
+class PostgresStandby:
+    """Reads and sets a PostgreSQL journal's requirement of a synchronous standby."""
+
+    def __init__(self, connections: Connections, schema: str) -> None:
+        self._connections = connections
+        self._schema = schema
+
+    async def standby_state(self) -> StandbyState:
+        ((required,),) = await self._connections.read(_IS_REQUIRED, identifier(self._schema))
+        if not required:
+            return StandbyState()
+        ((named, connected, visible, role),) = await self._connections.read("SELECT * FROM {schema}.standby_state()")
+        if not named:
+            return StandbyState(True, 0, _NOT_NAMED)
+        if not visible:
+            return StandbyState(True, 0, _NOT_VISIBLE.format(role=role))
+        return StandbyState(True, connected, "" if connected else _NOT_CONNECTED)
+
+    async def require_standby(self, required: bool) -> None:
+        await self._connections.transaction(lambda connection: _set_requirement(connection, self._schema, required))
 
 
-async def set_requirement(connection: Connection, schema: str, required: bool) -> None:
-    """Installs or removes the triggers, within the caller's transaction."""
+async def _set_requirement(connection: Connection, schema: str, required: bool) -> None:
+    """Install or remove the triggers, within the caller's transaction."""
     quoted = identifier(schema)
     named, connected, visible, role = await connection.fetchrow(_STATE)
     if not await connection.fetchval(_OWNS):

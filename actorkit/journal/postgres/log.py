@@ -1,0 +1,224 @@
+"""Reads of the records in PostgreSQL, by stream, by shard and by idempotency key.
+
+A query is planned once, perhaps while the tables are empty, so it must leave the planner no choice. The work for each
+row of the arguments is therefore a subquery of its own (``LATERAL`` with a limit, or a single value), which finds its
+rows by an index. A join or ``EXISTS`` might be answered by reading a whole table. All parts follow this rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from actorkit.journal.archive.index import without_mark
+from actorkit.journal.checks import STARTS_MAX_BYTES
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.postgres.connections import Connections
+from actorkit.journal.postgres.names import names_of_type, stored_name
+from actorkit.journal.records import (
+    DELETED_TYPE,
+    OUTCOME_MAX_BYTES,
+    AskedKey,
+    EventPage,
+    Recorded,
+    ScannedStream,
+    Skimmed,
+    StoredEvent,
+    StreamStart,
+)
+
+__all__ = ["FROM_ARCHIVE_MARK", "IS_DELETED", "PostgresLog", "recorded"]
+
+_RECORD = """
+    SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
+    FROM record JOIN stream ON stream.id = record.stream"""
+_STREAM = "record.stream = (SELECT id FROM stream WHERE name = $1)"
+_KEYED = f"{_STREAM} AND key IS NOT NULL AND time_us >= $2"
+_READ_STREAM: Final = f"{_RECORD} WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3"
+_READ_LOG: Final = f"{_RECORD} WHERE log > $1 AND log <= $2 ORDER BY log LIMIT $3"
+_READ_LOGS: Final = f"""
+    SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(first, last) CROSS JOIN LATERAL (
+        {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
+    ORDER BY found.log"""  # noqa: S608 - our own constants
+"""Reads ranges of the logs. Without the ``LIMIT`` the planner would expect most of the table."""
+_NEWEST_OF_KEY = """
+    SELECT * FROM (
+        SELECT record.* FROM record CROSS JOIN LATERAL generate_series(log, log)
+        WHERE stream = (SELECT id FROM stream WHERE name = {name}) AND key BETWEEN {key} AND {key}
+        ORDER BY key OFFSET 0) AS keyed
+    WHERE time_us >= {since_us} ORDER BY log DESC LIMIT 1"""
+"""Finds a key through the index ``record_key``, whatever the statistics say.
+
+While the statistics show few keys, the index by time looks just as cheap, but it reads all keys of the stream. So the
+query asks for the order that only ``record_key`` has. The planner counts the series of one row as a thousand, which
+makes sorting look costly.
+"""
+_FIND_KEY: Final = f"""
+    SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
+    FROM ({_NEWEST_OF_KEY.format(name="$1::bytea", since_us="$2", key="$3")}) AS found"""  # noqa: S608
+_FIND_KEYS: Final = f"""
+    SELECT n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END
+    FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS asked(name, key, since_us, n)
+    CROSS JOIN LATERAL ({_NEWEST_OF_KEY.format(name="asked.name", since_us="since_us", key="asked.key")}) AS found
+    """  # noqa: S608 - our own constants
+"""Returns the outcome of each key that is stored. An outcome above ``OUTCOME_MAX_BYTES`` is returned empty."""
+_SKIM_EVENTS: Final = f"""
+    SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
+_RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
+_COUNT_KEYS: Final = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
+_ENDS_DELETED: Final = f"""(SELECT type = '{DELETED_TYPE}' FROM record
+    WHERE record.stream = stream.id AND sequence > 0 ORDER BY sequence DESC LIMIT 1)"""  # noqa: S608
+IS_DELETED: Final = f"{_ENDS_DELETED} IS TRUE"
+_SCAN_STREAMS: Final = f"""
+    SELECT name, {IS_DELETED}, (
+        SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1) IS TRUE
+        AND {_ENDS_DELETED} IS NOT FALSE
+    FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"""  # noqa: S608
+"""Lists streams, with whether each is deleted and whether it has outcome records. Nulls come first in a descending
+order, so one step in the index by stream and sequence finds an outcome record.
+"""
+
+_READ_EVENTS: Final = f"""
+    SELECT sequence, type, version, payload, time_us, (SELECT max(sequence) FROM record WHERE {_STREAM}) FROM (
+        SELECT *, sum(octet_length(payload)) OVER before AS bytes, row_number() OVER before AS n
+        FROM (SELECT * FROM record WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3) AS first
+        WINDOW before AS (ORDER BY sequence)) AS page
+    WHERE bytes <= $4 OR n = 1 ORDER BY sequence"""  # noqa: S608 - our own constants
+
+_READ_STARTS: Final = """
+    SELECT wanted.n, wanted.snapshot, (SELECT true FROM record WHERE stream = known.id AND key IS NOT NULL LIMIT 1),
+        coalesce((SELECT max(sequence) FROM record WHERE stream = known.id), 0) AS head,
+        event.sequence, event.type, event.version,
+        CASE WHEN sum(octet_length(payload)) OVER (ORDER BY wanted.n, event.sequence) <= $3 THEN payload END,
+        event.time_us
+    FROM (SELECT *, (SELECT true FROM snapshot WHERE stream = name LIMIT 1) AS snapshot
+        FROM unnest($1::bytea[]) WITH ORDINALITY AS each(name, n)) AS wanted
+    CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = wanted.name LIMIT 1) AS known
+    LEFT JOIN LATERAL (
+        SELECT * FROM record WHERE stream = known.id AND sequence > 0 AND wanted.snapshot IS NULL
+        ORDER BY sequence LIMIT $2) AS event ON true
+    ORDER BY wanted.n, event.sequence"""
+"""Reads the first events of many streams. Events beyond a total of $3 bytes are returned without their payload."""
+
+FROM_ARCHIVE_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
+"""Selects one row if the journal has an archive, and none otherwise."""
+
+
+def _with_mark(query: str, *, columns: int) -> str:
+    """Extend a look-up of keys by the row of nulls that ``without_mark`` splits off if the journal has an archive."""
+    return f"({query}) UNION ALL SELECT {', '.join(['NULL'] * columns)} {FROM_ARCHIVE_MARK}"
+
+
+_FIND_KEY_MARKED: Final = _with_mark(_FIND_KEY, columns=11)
+_FIND_KEYS_MARKED: Final = _with_mark(_FIND_KEYS, columns=2)
+_RECENT_KEYS_MARKED: Final = _with_mark(_RECENT_KEYS, columns=11)
+_COUNT_KEYS_MARKED: Final = _with_mark(_COUNT_KEYS, columns=1)
+
+
+class PostgresLog:
+    """The ``DatabaseLog`` and ``StreamScan`` of a PostgreSQL journal. It leaves out archived records."""
+
+    def __init__(self, connections: Connections, *, replay_max_bytes: int) -> None:
+        self._read = connections.read
+        self._replay_max_bytes = replay_max_bytes
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        return list(map(recorded, await self._read(_READ_STREAM, stored_name(stream), max(after, 0), max(limit, 0))))
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        rows = await self._read(_READ_EVENTS, stored_name(stream), max(after, 0), max(limit, 0), self._replay_max_bytes)
+        return _page_of(rows)
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        rows = await self._read(_READ_STARTS, list(map(stored_name, streams)), max(limit, 0), STARTS_MAX_BYTES)
+        return _starts_of(len(streams), rows)
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        ((times_us, metadata),) = await self._read(_SKIM_EVENTS, stored_name(stream), first, last)
+        return Skimmed(times_us or [], metadata or b"")
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        rows = await self._read(_SCAN_STREAMS, *map(stored_name, (*names_of_type(type), after)), max(limit, 0))
+        return [ScannedStream(name.decode(), *rest) for name, *rest in rows]
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        start = shard << POSITION_BITS
+        rows = await self._read(_READ_LOG, start + max(after, 0), start + POSITION_MASK, max(limit, 0))
+        return list(map(recorded, rows))
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items()) if ends[0] < ends[1]]
+        first = [start + max(after, 0) for start, after, _ in wanted]
+        last = [start + until for start, _, until in wanted]
+        return list(map(recorded, await self._read(_READ_LOGS, first, last)))
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> tuple[Recorded | None, bool]:
+        rows, has_archive = without_mark(
+            await self._read(_FIND_KEY_MARKED, stored_name(stream), since_us, stored_name(key))
+        )
+        return recorded(rows[0]) if rows else None, has_archive
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]:
+        streams, keys = [stored_name(stream) for stream, _, _ in asked], [stored_name(key) for _, key, _ in asked]
+        times = [since_us for _, _, since_us in asked]
+        rows, has_archive = without_mark(await self._read(_FIND_KEYS_MARKED, streams, keys, times))
+        found: list[bytes | None] = [None] * len(asked)
+        for n, outcome in rows:
+            found[n - 1] = outcome
+        return found, has_archive
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:
+        rows, has_archive = without_mark(
+            await self._read(_RECENT_KEYS_MARKED, stored_name(stream), since_us, max(limit, 0))
+        )
+        return list(map(recorded, rows)), has_archive
+
+    async def count_keys(self, stream: str, *, since_us: int) -> tuple[int, bool]:
+        rows, has_archive = without_mark(await self._read(_COUNT_KEYS_MARKED, stored_name(stream), since_us))
+        return rows[0][0] if rows else 0, has_archive
+
+
+def recorded(row: Sequence[Any]) -> Recorded:
+    """Convert a row with the columns of ``_RECORD`` to a record."""
+    log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome = row
+    return Recorded(
+        shard=log >> POSITION_BITS,
+        position=log & POSITION_MASK,
+        stream=stream.decode(),
+        sequence=sequence,
+        type=type.decode(),
+        version=version,
+        payload=payload,
+        time_us=time_us,
+        epoch=epoch,
+        metadata=metadata,
+        key=None if key is None else key.decode(),
+        outcome=outcome,
+    )
+
+
+def _page_of(rows: Sequence[Sequence[Any]]) -> EventPage:
+    """Convert the rows of ``_READ_EVENTS`` to a page."""
+    if not rows:
+        return EventPage.of(())
+    sequences, types, versions, payloads, times, heads = zip(*rows, strict=True)
+    names = {type: type.decode() for type in set(types)}
+    kinds = [(names[type], version) for type, version in zip(types, versions, strict=True)]
+    return EventPage(list(sequences), kinds, list(payloads), times[-1], more=sequences[-1] < heads[-1])
+
+
+def _starts_of(count: int, rows: Sequence[Sequence[Any]]) -> list[StreamStart]:
+    """Convert the rows of ``_READ_STARTS`` to one result for each of the ``count`` streams that were asked for."""
+    starts = [StreamStart(EventPage.of(()), keyed=False)] * count
+    for n, group in groupby(rows, key=itemgetter(0)):
+        events: list[StoredEvent] = []
+        snapshot, keyed, head = False, False, 0
+        for _, snapshot, keyed, head, sequence, type, version, payload, time_us in group:  # noqa: B007 - of the last row
+            if payload is not None:
+                events.append((sequence, type.decode(), version, payload, time_us))
+        needs_own_read = snapshot or (head and not events)
+        page = None if needs_own_read else EventPage.of(events, more=bool(events) and events[-1][0] < head)
+        starts[n - 1] = StreamStart(page, bool(keyed))
+    return starts

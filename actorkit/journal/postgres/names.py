@@ -1,0 +1,15 @@
+"""The stored form of names. They are ``bytea``, because text cannot hold null characters and sorts by locale."""
+
+from __future__ import annotations
+
+__all__ = ["names_of_type", "stored_name"]
+
+
+def stored_name(text: str) -> bytes:
+    """Encode a name for a query. A name that is not valid Unicode was never stored, and so matches no row."""
+    return text.encode(errors="surrogatepass")
+
+
+def names_of_type(type: str) -> tuple[str, str]:
+    """Return the half-open range that holds the names of an entity type's streams. "0" is the character after "/"."""
+    return f"{type}/", f"{type}0"

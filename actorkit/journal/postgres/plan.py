@@ -1,0 +1,164 @@
+"""Works out the results of a batch of appends, and the rows to store for it, in one pass. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from actorkit.journal.checks import NUMBER_BITS, leaves_record, note_run
+from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
+from actorkit.journal.records import (
+    ANY,
+    Append,
+    Appended,
+    AppendResult,
+    Conflict,
+    EventForm,
+    Fenced,
+    Gone,
+    Refused,
+    Row,
+)
+from actorkit.journal.remembered import KnownShard, KnownStream
+
+__all__ = ["Plan"]
+
+
+class Plan:
+    """The results and the rows of one batch, valid if the remembered shards and streams match the server's.
+
+    Planning advances the remembered shards and streams, so a plan that is not stored must be abandoned. ``gone`` has
+    the indexes of the appends whose message or reminder the server has reported missing.
+    """
+
+    def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream], gone: set[int]) -> None:
+        self._gone = gone
+        self._heads: dict[int, int] = {}
+        """The head of each of the batch's shards before the batch. The server checks them all, even unchanged ones."""
+        self._shards = shards
+        self._streams = streams
+        self._created: list[tuple[int, bytes]] = []
+        self._records = PackedRecords()
+        self._acknowledged: list[tuple[int, bool, bytes, bytes, int]] = []
+        self._changes: list[tuple[Any, ...]] = []
+        self._schemas: set[EventForm] = set()
+        self._runs: dict[str, Row] = {}
+        self._exists: dict[tuple[bool, str, str], dict[int, bool]] = {}
+        """Whether each message or reminder that the batch has sent, set or acknowledged so far still exists."""
+        self._deleted: set[str] = set()
+        """The streams whose stored reminders the batch has deleted so far."""
+
+    def add(self, batch: Sequence[Append], rejected: dict[int, str]) -> list[AppendResult]:
+        """Plan each append in order, and return the results. ``rejected`` has each invalid append's error, by index."""
+        results: list[AppendResult] = []
+        shards, streams, heads, add_records = self._shards, self._streams, self._heads, self._records.add
+        for n, append in enumerate(batch):
+            if rejected and n in rejected:
+                results.append(Refused(rejected[n]))
+                continue
+            number = append.shard
+            shard, stream = shards[number], streams[append.stream]
+            if number not in heads:
+                heads[number] = shard.head
+            if append.epoch != shard.epoch or shard.epoch == 0:
+                results.append(Fenced(shard.epoch))
+            elif append.expected != stream.sequence and (append.expected != ANY or append.events):
+                results.append(Conflict(stream.sequence))
+            elif append.settles is not None and not self._acknowledge(n, append):
+                results.append(Gone())
+            else:
+                if (events := len(append.events)) or leaves_record(append):
+                    log = (number << POSITION_BITS) + shard.head
+                    if not stream.id:
+                        stream.id = log + 1
+                        self._created.append((stream.id, append.stream.encode()))
+                    if append.forms:
+                        self._schemas.update(append.forms)
+                    add_records(append, log, stream.id, stream.sequence)
+                    stream.sequence += events
+                    shard.head += events or 1
+                if append.sends or append.reminders or append.lanes or append.run or append.origin:
+                    self._change_outbox(n, append, shard.head)
+                    note_run(self._runs, append)
+                    results.append(Appended(shard.head, bool(append.sends)))
+                else:
+                    results.append(Appended(shard.head))
+        return results
+
+    def abandon(self) -> None:
+        """Forget the plan's shards, and thereby their streams, so that the next attempt looks them up again."""
+        for number in self._heads:
+            del self._shards[number]
+
+    def _acknowledge(self, n: int, append: Append) -> bool:
+        """Plan the removal of the message or reminder that the append acknowledges. Return false if it is gone."""
+        settles, stream = append.settles, append.stream
+        assert settles is not None
+        sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
+        is_message = name is None
+        other = stream if name is None else name
+        exists = self._exists.setdefault((is_message, sender, other), {})
+        if not exists.get(number, n not in self._gone and (is_message or not (exists or sender in self._deleted))):
+            return False
+        if number not in exists:
+            self._acknowledged.append((n, is_message, sender.encode(), other.encode(), number))
+        exists[number] = False
+        if refusal is None:
+            kind = "handle" if is_message else "forget"
+        else:
+            kind = "refuse" if is_message else "refuse reminder"
+        self._changes.append((n, kind, append.shard, sender.encode(), other.encode(), number, append.time_us, refusal))
+        return True
+
+    def _change_outbox(self, n: int, append: Append, head: int) -> None:
+        """Plan an append's stream start, reminders, messages and retry times, as rows for the SQL function ``owe``."""
+        shard, stream, changes = append.shard, append.stream.encode(), self._changes
+        if append.origin is not None:
+            changes.append(
+                (n, "origin", shard, stream, stream.partition(b"/")[0], append.origin[0], append.time_us, None)
+            )
+            if append.origin.deletes:
+                changes.append((n, "delete", shard, stream, None, None, None, None))
+                self._deleted.add(append.stream)
+                for key in [key for key in self._exists if key[:2] == (False, append.stream)]:
+                    del self._exists[key]
+        for name, at_us, call in append.reminders:
+            # This replaces or deletes any earlier reminder of that name.
+            self._exists[False, append.stream, name] = {at_us: bool(at_us)}
+            changes.append((n, "remind" if at_us else "forget", shard, stream, name.encode(), None, at_us, call))
+        number = head << NUMBER_BITS
+        for sending in append.sends:
+            target, call = sending.target, sending.call
+            self._exists.setdefault((True, append.stream, target), {})[number] = True
+            changes.append((n, "send", shard, stream, target.encode(), number, append.time_us, call))
+            number += 1
+        for target, at_us, tries in append.lanes:
+            changes.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
+
+    def single_record(self) -> tuple[Any, ...] | None:
+        """Return the shard's row followed by the record's columns, if the plan stores one record and nothing else."""
+        if len(self._records) != 1 or len(self._heads) != 1:
+            return None
+        if self._created or self._acknowledged or self._changes or self._schemas or self._runs:
+            return None
+        return *self._shard_rows()[0], *self._records.rows()[0]
+
+    def arguments(self) -> tuple[Any, ...]:
+        """Return the arguments of the SQL function ``append``."""
+        # Sorted, so that two processes that store the same event schemas cannot deadlock.
+        schemas = [
+            (type.encode(), event.encode(), version, form.encode(), release)
+            for type, event, version, form, release in sorted(self._schemas)
+        ]
+        runs = [
+            (stream.encode(), type.encode(), phase.encode(), step.encode(), begun, changed, tries, why.encode(), shard)
+            for stream, type, phase, step, begun, changed, tries, why, shard in self._runs.values()
+        ]
+        return self._shard_rows(), self._acknowledged, self._created, self._records, self._changes, schemas, runs
+
+    def _shard_rows(self) -> PackedHeads:
+        known = self._shards
+        return PackedHeads(
+            [(shard, known[shard].epoch, head, known[shard].head) for shard, head in self._heads.items()]
+        )
