@@ -20,6 +20,7 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.importing import OutsideProject, import_from_project
+from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
@@ -28,9 +29,8 @@ from actorkit.journal.archive.loading import LOCATION_VARIABLE
 from actorkit.journal.archive.locations import parse_location
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
-from actorkit.persistence.built_in import BUILT_IN
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.known_schemas import modules_of, read_forms
+from actorkit.persistence.known_schemas import check_schemas, modules_of
 from actorkit.serialization import models
 from actorkit.serialization.model_types import name_of
 from actorkit.sharding.region import declared_types
@@ -148,7 +148,10 @@ class _Worker:
         return request.modules or list(dict.fromkeys(named))
 
     async def loaded(self, request: Load, lacking: list[str]) -> Loaded:
-        declared, found = declared_types(()), Loaded(built_in=[*BUILT_IN], models=_model_names(), not_imported=lacking)
+        declared, found = (
+            declared_types(()),
+            Loaded(built_in=[*BUILT_IN_TYPES], models=_model_names(), not_imported=lacking),
+        )
         for name, entity_type in declared.items():
             if entity_type is None:
                 raise ConfigurationError(f"Several classes are named {name!r}. Select one module with --app.")
@@ -164,7 +167,7 @@ class _Worker:
                 else:
                     found.workflows.append(name)
         try:
-            await read_forms(self._store, declared, owns=True, read_only=True)
+            await check_schemas(self._store, declared, built_in=BUILT_IN_TYPES, owns=True, read_only=True)
         except EventMismatch as mismatch:
             found.problems.extend(what for what, _ in mismatch.problems)
         return found

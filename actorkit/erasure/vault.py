@@ -10,10 +10,11 @@ import hmac
 import secrets
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Final, Self, TypeVar, cast
 
 from actorkit._postgres.dsn import PasswordSource
+from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.erasure import cipher
 from actorkit.erasure.database import Database, SqliteDatabase, database_at
 from actorkit.errors import ConfigurationError, SealedValueInvalid, SubjectErased, VaultError
@@ -26,7 +27,6 @@ T = TypeVar("T")
 _FORMAT: Final = 1
 _TEXT_MAX_CHARS: Final = 1_000
 _PAGE: Final = 1_000
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _KEY_TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS vault_key (
@@ -216,7 +216,7 @@ class Vault:
         for name, text in (("by", by), ("reason", reason)):
             if len(text) > _TEXT_MAX_CHARS or not text.isprintable():
                 raise ValueError(f"{name} must be one line of at most {_TEXT_MAX_CHARS:,} printable characters.")
-        now_us = (datetime.now(UTC) - _EPOCH) // timedelta(microseconds=1)
+        now_us = to_unix_us(datetime.now(UTC))
         if not isinstance(await self._key(digest), Erasure):
             await self._list.run(_LIST, digest, now_us, by, reason)
         erasure = await self._key(digest)
@@ -329,4 +329,4 @@ async def _erased(database: Database, table: str) -> AsyncIterator[tuple[Any, ..
 
 def _erasure(row: tuple[Any, ...]) -> Erasure:
     subject, erased_us, by, reason = row
-    return Erasure(subject.hex(), _EPOCH + timedelta(microseconds=erased_us), by, reason)
+    return Erasure(subject.hex(), from_unix_us(erased_us), by, reason)

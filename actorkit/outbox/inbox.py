@@ -22,7 +22,8 @@ import structlog
 from actorkit._util.clock import Clock
 from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import InboxStore, Posted, Taken
+from actorkit.journal.parts import Inbox as InboxPart
+from actorkit.journal.protocols import Posted, Taken
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import posted_call
@@ -43,7 +44,7 @@ class Inbox:
     """The task that converts inbox rows to outbox messages, for the shards that this node serves."""
 
     def __init__(
-        self, region: Region, store: InboxStore, relay: Relay, *, clock: Clock, settings: ShardingSettings
+        self, region: Region, store: InboxPart, relay: Relay, *, clock: Clock, settings: ShardingSettings
     ) -> None:
         self._region = region
         self._store = store

@@ -24,12 +24,11 @@ from typing import Final, TypeAlias
 from actorkit.errors import DeclarationError, EventMismatch
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
-from actorkit.persistence.built_in import BUILT_IN, built_in_type
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.pending import check_pending, commands_digest
 from actorkit.serialization.schemas import defaulted_fields, incompatibilities
 
-__all__ = ["MODULE", "KnownSchemas", "modules_of", "read_forms"]
+__all__ = ["MODULE", "KnownSchemas", "check_schemas", "modules_of"]
 
 _METHOD_VERSION: Final = 0
 """The version number that marks the schema of a method. Event versions start at 1."""
@@ -135,13 +134,19 @@ class KnownSchemas:
                     del self.unstored[schema.type]
 
 
-async def read_forms(
-    store: Store, declared: Mapping[str, EntityType | None], *, owns: bool = True, read_only: bool = False
+async def check_schemas(
+    store: Store,
+    declared: Mapping[str, EntityType | None],
+    *,
+    built_in: Mapping[str, EntityType],
+    owns: bool = True,
+    read_only: bool = False,
 ) -> tuple[KnownSchemas, list[str]]:
     """Check a starting program against the stored schemas, and record its release unless ``read_only`` is set.
 
     ``declared`` has the program's entity types by name. ``None`` stands for a name that several classes have; the class
     that is used is checked on first use. A program that ``owns`` no shards need not declare all stored types.
+    The ``built_in`` types are checked only if the journal has their events.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
     ``EventMismatch`` with all incompatibilities.
@@ -150,9 +155,9 @@ async def read_forms(
     if not owns:
         found = StoredForms([schema for schema in found.forms if schema.type in declared], found.releases)
     # Omit the built-in types, so that importing them does not change the digest of a program.
-    types = [each for name, each in sorted(declared.items()) if each is not None and name not in BUILT_IN]
-    used = sorted(BUILT_IN.keys() & {schema.type for schema in found.forms})
-    declared = {**declared, **{name: built_in_type(name) for name in used}}
+    types = [each for name, each in sorted(declared.items()) if each is not None and name not in built_in]
+    used = sorted(built_in.keys() & {schema.type for schema in found.forms})
+    declared = {**declared, **{name: built_in[name] for name in used}}
     program = [schema for entity_type in types for schema in _declared(entity_type, 0)]
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
@@ -220,7 +225,7 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     type, name, version, schema, _ = stored
     if version == _METHOD_VERSION:
         entity_type = declared.get(type)
-        own = None if entity_type is None else entity_type.forms.get(name)
+        own = None if entity_type is None else entity_type.schemas.get(name)
         for field, why, lacking, misread in () if own is None else incompatibilities(own, schema):
             # A sender never omits an argument, so a field that the stored schema lacks is harmless.
             if misread and not lacking:
@@ -246,7 +251,7 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
             advice = f"declare @upcasts({event.__name__}, version={missing})"
             yield f"{what}: there is no upcaster from version {missing}", advice, False
     elif schema != entity_type.encoded_schemas[name]:
-        for field, why, lacking, misread in incompatibilities(entity_type.forms[name], schema):
+        for field, why, lacking, misread in incompatibilities(entity_type.schemas[name], schema):
             advice = _LACKING if lacking else _UNREADABLE
             advice = advice.format(event=event.__name__, old=version, new=version + 1)
             yield f"{what}, field {field!r}: {why}", advice, misread

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Final, cast
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.persistence.history import plain
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.untyped import restored
@@ -16,9 +17,7 @@ __all__ = ["PLACEHOLDER", "decoded", "microseconds_of", "time_of"]
 
 PLACEHOLDER: Final = re.compile(r"<sealed [0-9a-f]{8}>|<[\d,]+ bytes, (not shown|cannot be decoded)>")
 """Matches the texts that stand for a value which is not displayed."""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND: Final = timedelta(microseconds=1)
-_LAST_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
+_LAST_US: Final = to_unix_us(datetime.max.replace(tzinfo=UTC))
 
 
 def decoded(data: bytes, *, max_bytes: int | None = None) -> Any:
@@ -45,9 +44,9 @@ def _with_text_keys(value: Any) -> Any:
 
 def time_of(time_us: int) -> datetime:
     """Converts microseconds since 1970 UTC. A time after the year 9999 becomes the last one in it."""
-    return _EPOCH + min(time_us, _LAST_US) * _MICROSECOND
+    return from_unix_us(min(time_us, _LAST_US))
 
 
 def microseconds_of(time: datetime) -> int:
     """Converts to microseconds since 1970 UTC. A datetime without a UTC offset is taken as UTC."""
-    return ((time if time.tzinfo else time.replace(tzinfo=UTC)) - _EPOCH) // _MICROSECOND
+    return to_unix_us(time if time.tzinfo else time.replace(tzinfo=UTC))

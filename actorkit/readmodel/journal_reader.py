@@ -15,8 +15,9 @@ import structlog
 from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.archive.files import SegmentUnreadable
-from actorkit.journal.archive.loading import NeedsArchive, database_only
+from actorkit.journal.archive.log import NeedsArchive, without_archive
 from actorkit.journal.listing import all_streams
+from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import read_past
@@ -83,20 +84,24 @@ class JournalReader:
 
     async def _read_or_defer(self, stream: str) -> bool:
         try:
-            with database_only():
-                return await self.read_stream(stream)
+            return await self.read_stream(stream, events=without_archive(self._store))
         except NeedsArchive:
             self._defer(stream)
             return True
 
-    async def read_stream(self, stream: str) -> bool:
-        """Replay one entity and publish its values. Return ``False`` if it has no events or cannot be replayed."""
+    async def read_stream(self, stream: str, *, events: EventReader | None = None) -> bool:
+        """Replay one entity and publish its values. Return ``False`` if it has no events or cannot be replayed.
+
+        ``events`` replaces the store as the source of the events.
+        """
         pid = PersistenceId.parse(stream)
         entity_type = self._types.get(pid.type)
         if entity_type is None:
             return False
         try:
-            past, actor = await read_past(self._store, entity_type, stream, page_events=self._page_events)
+            past, actor = await read_past(
+                self._store, entity_type, stream, page_events=self._page_events, events=events
+            )
         except (NeedsArchive, SegmentUnreadable):
             raise
         except (EventError, JournalCorrupt) as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -125,7 +126,8 @@ async def test_a_changed_command_with_a_pending_reminder_stops_every_start(actor
     for _ in range(2):
         with pytest.raises(PendingCallMismatch) as caught:
             await actor_system(version(change), journal=store)
-        assert "changed-hold.release, 1 pending (one is for 'changed-hold/h')" in str(caught.value)
+        [(problem, _)] = caught.value.problems
+        assert all(name in problem for name in ("changed-hold.release", "1 pending", "'changed-hold/h'"))
         assert said in str(caught.value)
         assert "@command(name='release')" in str(caught.value)
 
@@ -226,7 +228,7 @@ async def test_a_message_to_a_command_with_a_reply_is_delivered_quietly_across_n
 
 
 def test_a_stored_name_is_unique_and_spelled_like_a_method():
-    with pytest.raises(DeclarationError, match=r"Twice.expire and .*Twice.release are both stored as 'release'"):
+    with pytest.raises(DeclarationError, match=r"Twice\.expire .*Twice\.release .*'release'"):
 
         class Twice(PersistentActor[Seats, Freed]):
             @command(name="release")
@@ -236,5 +238,5 @@ def test_a_stored_name_is_unique_and_spelled_like_a_method():
             def release(self) -> None: ...
 
     for name in ("", "a.b", 7):
-        with pytest.raises(DeclarationError, match="spelled like a method's name"):
+        with pytest.raises(DeclarationError, match=re.escape(repr(name))):
             command(name=name)(lambda self: None)

@@ -185,10 +185,10 @@ async def test_a_reader_that_is_cancelled_leaves_nothing_behind_and_may_go_on() 
     changes = View(values).changes()
     waiting = asyncio.ensure_future(changes.batch(5))
     await asyncio.sleep(0)
-    assert len(changes._log._sleepers) == 1
+    assert len(changes._log._waiters) == 1
     waiting.cancel()
     await asyncio.wait([waiting])
-    assert changes._log._sleepers == set()
+    assert changes._log._waiters == set()
     values.publish("a", 1, 1)
     assert await changes.batch(5) == [("a", (1, 1))]
 
@@ -201,7 +201,7 @@ async def test_whoever_closes_the_iterator_ends_it_also_while_somebody_waits() -
     assert await waiting == []
     with pytest.raises(StopAsyncIteration):
         await anext(changes)
-    assert changes._log._sleepers == set()
+    assert changes._log._waiters == set()
 
 
 async def test_a_batch_of_no_changes_is_refused_since_it_would_never_come() -> None:
@@ -209,9 +209,9 @@ async def test_a_batch_of_no_changes_is_refused_since_it_would_never_come() -> N
     changes = View(values).changes()
     values.publish("a", 1, Slot("eu", 1))
     for most in (0, -1):
-        with pytest.raises(ValueError, match=f"1 or more, not {most}"):
+        with pytest.raises(ValueError, match=f"batch .*{most}"):
             await changes.batch(most)
-        with pytest.raises(ValueError, match=f"1 or more, not {most}"):
+        with pytest.raises(ValueError, match=f"batch .*{most}"):
             changes.ready(most)
     assert [change.id for change in await changes.batch(1)] == ["a"]
 

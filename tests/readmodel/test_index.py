@@ -225,7 +225,7 @@ def test_a_question_with_a_time_without_a_zone_is_refused_since_it_may_be_meant_
     questions = [time, before(time), at_most(time), after(time), at_least(time), between(NOON, time)]
     for view, question in [(by_value, time), *((filled(3), question) for question in questions)]:
         for ask in (view.find, view.changes):
-            with pytest.raises(TypeError, match=r"starts_at .* with a time zone, and datetime\..* has none"):
+            with pytest.raises(TypeError, match=r"starts_at .*datetime\..*aware"):
                 ask(starts_at=question)
 
 
@@ -238,7 +238,7 @@ def test_where_times_are_declared_to_have_no_zone_questions_have_none_either(ind
     values: LwwMap[Local] = LwwMap(indexed=declared_indexes("it", Local, [index("opens_at")]))
     values.publish("k", 1, Local(NAIVE))
     assert list(values.find({"opens_at": NAIVE}).entries) == ["k"]
-    with pytest.raises(TypeError, match=r"opens_at .* without a time zone, and datetime\..* has one"):
+    with pytest.raises(TypeError, match=r"opens_at .*datetime\..*naive"):
         values.find({"opens_at": NOON})
 
 
@@ -259,12 +259,12 @@ def test_a_value_that_is_not_of_its_declared_type_is_found_without_conditions_on
 @pytest.mark.parametrize(
     ("conditions", "error", "says"),
     [
-        ({"colour": "red"}, DeclarationError, "no index on 'colour', only on region, price, starts_at, ends_at"),
+        ({"colour": "red"}, DeclarationError, "'colour'.*region, price, starts_at, ends_at"),
         ({"region": before("eu")}, TypeError, r"by_range\('region'\)"),
-        ({"region": 5}, TypeError, "region is str, not 5"),
-        ({"price": "5"}, TypeError, "price is Decimal or float or int, not '5'"),
+        ({"region": 5}, TypeError, "region .*str.* 5"),
+        ({"price": "5"}, TypeError, "price .*Decimal.*float.*int.*'5'"),
         ({"price": at_most(float("nan"))}, TypeError, "not nan"),
-        ({"starts_at": before("noon")}, TypeError, "starts_at is datetime, not 'noon'"),
+        ({"starts_at": before("noon")}, TypeError, "starts_at .*datetime.*'noon'"),
         ({"limit": -1}, ValueError, "limit .* not -1"),
         ({"ids": "k00001"}, TypeError, r"ids=\['k00001'\]"),
     ],
@@ -300,13 +300,13 @@ class Mixed(NamedTuple):
 @pytest.mark.parametrize(
     ("type", "index", "says"),
     [
-        (Slot, by("colour"), "'colour', but its value has no such field. Its fields are region, price"),
-        (int, by("real"), "record with fields"),
-        (Slot, by("region", "region"), "'region', because the field already has one"),
-        (Mixed, by("tags"), "by value on 'tags', because the field's type"),
-        (Mixed, by_range("kind"), "by range on 'kind', because the field's type"),
-        (Mixed, by_range("name"), "'name', because the types in its union"),
-        (Mixed, by_window("lasts", "lasts"), "by window on 'lasts'"),
+        (Slot, by("colour"), "'colour'.*region, price"),
+        (int, by("real"), "'real'.*dataclass"),
+        (Slot, by("region", "region"), "'region'.*already"),
+        (Mixed, by("tags"), "value.*'tags'.*type"),
+        (Mixed, by_range("kind"), "range.*'kind'.*field's type"),
+        (Mixed, by_range("name"), "'name'.*union"),
+        (Mixed, by_window("lasts", "lasts"), "window.*'lasts'"),
     ],
 )
 def test_an_index_that_cannot_be_is_refused(type: Any, index: Index, says: str) -> None:
@@ -327,7 +327,7 @@ def test_fields_of_these_kinds_can_be_indexed() -> None:
 def test_a_time_is_no_date() -> None:
     for index in (by, by_range):
         values: LwwMap[Mixed] = LwwMap(indexed=declared_indexes("it", Mixed, [index("day")]))
-        with pytest.raises(TypeError, match="day is date, not datetime"):
+        with pytest.raises(TypeError, match=r"day .*date,.*datetime"):
             values.find({"day": NOON})
 
 
@@ -335,7 +335,7 @@ def test_a_field_that_is_called_like_a_parameter_of_find_is_refused() -> None:
     class Limited(Struct):
         limit: int
 
-    with pytest.raises(DeclarationError, match="a parameter of that name"):
+    with pytest.raises(DeclarationError, match=r"'limit'.*View\.find"):
         declared_indexes("it", Limited, [by("limit")])
 
 
@@ -346,7 +346,7 @@ def test_indexes_are_declared_with_what_is_published() -> None:
             return None
 
     assert [field.name for field in Indexed.slot.indexed.fields] == ["region", "starts_at", "ends_at"]
-    with pytest.raises(DeclarationError, match=r"Wrong\.slot has an index on 'regoin'"):
+    with pytest.raises(DeclarationError, match=r"Wrong\.slot .*'regoin'"):
 
         class Wrong(PersistentActor[AccountState, Put], name="wrong"):
             @published(indexes=[by("regoin")])

@@ -66,7 +66,7 @@ async def test_a_defect_while_the_journal_is_read_ends_the_process_rather_than_t
     monkeypatch.setattr(journal, "status", broken)
     system.view(Hidden.balance)
     await spin_until(lambda: bool(failures))
-    assert "crashed: RuntimeError('the test says so')" in str(failures[0])
+    assert "RuntimeError('the test says so')" in str(failures[0])
     await system.stop()
 
 
@@ -110,17 +110,15 @@ async def test_waiting_for_a_version(nodes: Nodes) -> None:
     assert not waiting.done()
     await account.put(1)
     await waiting
-    with pytest.raises(
-        TimeoutError, match=r"view account\.total shows version 3 of 'a', and did not show .* 4 within 0\.5 s"
-    ):
+    with pytest.raises(TimeoutError, match=r"account\.total .* 3 .*'a'.* 4 .*0\.5 s"):
         await view.wait_for("a", version=4, deadline_s=0.5)
-    with pytest.raises(TimeoutError, match="knows of no event of 'b', and did not show version 1 within 2 s"):
+    with pytest.raises(TimeoutError, match=r"no event.*'b'.* 1 .*2 s"):
         await view.wait_for("b", version=1, deadline_s=2)
 
 
 async def test_whoever_waits_in_vain_is_told_which_view_it_was() -> None:
     view: View[int] = View(LwwMap(), "account.total")
-    with pytest.raises(TimeoutError, match=r"view account\.total knows of no event of 'a'"):
+    with pytest.raises(TimeoutError, match=r"account\.total .*no event.*'a'"):
         await view.wait_for("a", version=1, deadline_s=0)
 
 

@@ -126,7 +126,7 @@ async def test_a_value_that_contains_itself_or_is_deep_in_a_flat_type_is_refused
     ring += [ring, ring]
     async with ActorSystem() as system:
         for numbers in (ring, nested(lambda inner: [inner], 100_000)):
-            with pytest.raises(ValueTooLarge, match="nested too deeply, or contains itself"):
+            with pytest.raises(ValueTooLarge, match="200 levels"):
                 await system.get(Nursery, "n").number(numbers)
 
 
@@ -156,7 +156,7 @@ async def test_a_deeper_event_that_an_earlier_release_stored_is_still_read(
 async def test_a_command_that_stores_too_much_keeps_nothing_even_if_it_catches_the_error(kind: str) -> None:
     async with ActorSystem() as system:
         nursery = system.get(Nursery, "n")
-        with pytest.raises(HandlerFailed, match="exceed the limit of 32000000 bytes"):
+        with pytest.raises(HandlerFailed, match="32000000 bytes"):
             await nursery.fill(kind, 36)
         assert await nursery.events() == 0
         await nursery.fill(kind, 35)
@@ -165,15 +165,15 @@ async def test_a_command_that_stores_too_much_keeps_nothing_even_if_it_catches_t
 
 async def test_cancelled_reminders_count_towards_the_size_of_a_command() -> None:
     async with ActorSystem() as system:
-        with pytest.raises(HandlerFailed, match="exceed the limit of 32000000 bytes"):
+        with pytest.raises(HandlerFailed, match="32000000 bytes"):
             await system.get(Nursery, "n").fill("cancellations", 36)
 
 
 async def test_an_event_beyond_a_limit_is_not_called_a_wrong_type() -> None:
     async with ActorSystem() as system:
         nursery = system.get(Nursery, "n")
-        for call, limit in ((nursery.swell(1_100_000), "the limit is 1000000"), (nursery.grow(250), "200 levels")):
-            with pytest.raises(HandlerFailed, match=rf"\(ValueTooLarge: The event Planted .*{limit}") as failed:
+        for call, limit in ((nursery.swell(1_100_000), "limit .*1000000"), (nursery.grow(250), "200 levels")):
+            with pytest.raises(HandlerFailed, match=rf"ValueTooLarge: .*Planted .*{limit}") as failed:
                 await call
             assert isinstance(failed.value.__cause__, ValueTooLarge)
             assert isinstance(failed.value.__cause__, DeclarationError), "as in 0.2.0"
@@ -202,7 +202,7 @@ async def test_a_command_that_outlasts_the_lease_on_its_way_to_the_limit_reports
     async with ActorSystem(f"sqlite:///{tmp_path}/garden.db", shards=1, clock=JumpingClock()) as system:
         nursery = system.get(SlowNursery, "n")
         assert await nursery.events() == 0
-        with pytest.raises(HandlerFailed, match="exceed the limit of 32000000 bytes"):
+        with pytest.raises(HandlerFailed, match="32000000 bytes"):
             await nursery.fill_slowly.options(deadline_s=0.001)()
         assert await nursery.events() == 0
     assert SlowNursery.runs == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from collections.abc import Callable
 from dataclasses import make_dataclass
@@ -162,7 +163,7 @@ async def test_a_field_that_earlier_releases_read_from_its_default_is_not_droppe
         await system.get(later, "bob").pay(1)
     async with journal.system(former) as system:
         assert await system.get(former, "ann").pay(1) == 501
-        with pytest.raises(Unavailable, match="knows versions up to 1"):
+        with pytest.raises(Unavailable, match=r"version 2.* 1\b"):
             await system.get(former, "bob").pay(1)
 
 
@@ -191,10 +192,10 @@ async def test_what_is_downcast_has_all_that_the_release_before_would_read_from_
     former, later = account_of(Former), account_of(Later)
     await journal.pay(former, 1)
     more = {}
-    with pytest.raises(HandlerFailed, match="the default of 'currency'"):
+    with pytest.raises(HandlerFailed, match=r"'currency'.*@downcasts"):
         await journal.pay(later, 1)
     more = {"currency": "USD", "prices": {"a": [{"cents": 5}]}}
-    with pytest.raises(HandlerFailed, match=r"the default of 'prices.currency'"):
+    with pytest.raises(HandlerFailed, match=r"'prices\.currency'.*@downcasts"):
         await journal.pay(later, 1)
     more = {"currency": "USD"}
     assert await journal.pay(later, 1) == 2
@@ -328,7 +329,7 @@ async def test_a_type_that_no_longer_reads_what_is_stored_refuses_the_start(jour
     class Wider(Event, name="paid"):
         cents: float | None
 
-    assert "int is stored, which cannot be read as str" in await journal.refused(account_of(Text))
+    assert re.search(r"'cents': int .* str\b", await journal.refused(account_of(Text)))
     assert await journal.pay(account_of(Wider), 1) == 501
 
 
@@ -350,9 +351,9 @@ async def test_a_renamed_class_refuses_the_start(journal: Journal, tmp_path: Pat
     )
     assert await before.wait() == 0
     why = await journal.refused(account_of(Paid))
-    assert "AccountOfBefore: no class has this name" in why
+    assert "AccountOfBefore: no class" in why
     assert "name='AccountOfBefore'" in why
-    assert "import it before the start" in why
+    assert re.search("import.*start", why)
     assert "separate journal" in why
     assert "name='paid'" in await journal.refused(account_of(Other, name="AccountOfBefore"))
     assert await journal.pay(account_of(Paid, name="AccountOfBefore"), 1) == 501
@@ -420,7 +421,7 @@ async def test_a_new_version_is_stored_as_the_release_before_reads_it_for_as_lon
     async with journal.system(new) as system:
         assert [form.version for form in (await system.store.read_forms()).forms if form.event != MODULE] == [1]
     assert [await journal.pay(each, 1) for each in (newest, new)] == [5, 6]
-    with pytest.raises(Unavailable, match="knows versions up to 1"):
+    with pytest.raises(Unavailable, match=r"version 2.* 1\b"):
         await journal.pay(old, 1)
 
 
@@ -449,7 +450,7 @@ async def test_each_form_is_stored_once_by_its_first_event(journal: Journal, tmp
         module, paid = sorted((await system.store.read_forms()).forms)
         assert module[:4] == ("Account", MODULE, 0, __name__)
         assert paid[:3] == ("Account", "paid", 1)
-        unstored = system.region._services.forms.unstored
+        unstored = system.region.services.schemas.unstored
         assert list(unstored["Account"]) == ["closed"]
         await system.get(account, "ann").do(1)
         assert "Account" not in unstored  # but perhaps classes of other tests

@@ -125,9 +125,9 @@ def test_a_uuid_from_asyncpg_is_a_uuid():
 @pytest.mark.parametrize(
     ("value", "remedy"),
     [
-        (Colour.RED, "Declare the type Colour there, or give the value in its JSON form"),
-        (HttpUrl("https://example.org"), "Declare its type in a model, or give its JSON form"),
-        (OrderedDict(a=1), "convert the OrderedDict to a plain dict"),
+        (Colour.RED, "Declare .*Colour.*JSON"),
+        (HttpUrl("https://example.org"), "Declare .*model.*JSON"),
+        (OrderedDict(a=1), "convert .*OrderedDict.* dict"),
     ],
 )
 def test_another_value_is_refused_with_a_remedy(value, remedy):

@@ -139,7 +139,7 @@ def test_whose_turn_will_not_come_in_time_is_told_and_the_others_are_not() -> No
     for tenth in range(1, 31):
         taken(waiting, 10)
         told += waiting.tick(tenth / 10)
-    left = sum(len(line.calls) for line in waiting._lines.values())
+    left = sum(len(line.calls) for line in waiting._queues.values())
     assert left <= 520, "what can be served in the 5 s that are left, and one of each shard and side"
     assert left >= 480, "and no fewer"
     assert len(told) == 1_000 - 300 - left

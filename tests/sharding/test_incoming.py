@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
@@ -195,4 +196,4 @@ async def test_a_reply_that_is_too_large_to_travel_is_an_unknown_outcome_and_say
     assert isinstance(reply, RemoteReply)
     assert reply.failure is not None
     assert isinstance(reply.failure.error(), OutcomeUnknown)
-    assert "reply cannot be sent" in reply.failure.why
+    assert re.search("reply .*sent", reply.failure.why)

@@ -103,7 +103,8 @@ async def test_a_constructor_that_fails_is_named_to_the_caller_and_tried_again_b
         Fragile.fails = False
     for result in results:
         assert type(result) is Unavailable
-        assert "constructor raised ValueError('the configuration is not loaded yet')" in str(result)
+        assert "constructor" in str(result)
+        assert "ValueError('the configuration is not loaded yet')" in str(result)
         assert isinstance(result.__cause__, ValueError)
     assert await system.get(Fragile, "a").put(1) == 1
     await turns()

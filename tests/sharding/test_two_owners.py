@@ -39,7 +39,7 @@ async def test_a_second_system_that_does_not_reach_the_first_owns_nothing_and_sa
     with pytest.raises(Unavailable):
         await second.get(Account, "a").put.options(deadline_s=30)(100)
     assert second.ready is not None
-    assert f"it is joining the cluster: it cannot reach {first.node} at 127.0.0.1:1" in second.ready
+    assert all(name in second.ready for name in ("joining", str(first.node), "127.0.0.1:1"))
     assert await first.get(Account, "a").balance() == 1
     assert (await first.state_at(Account, "a", version=1)).state.balance == 1
 

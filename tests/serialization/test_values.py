@@ -392,7 +392,7 @@ def test_a_default_is_nobodys_own() -> None:
 
 
 _DIGEST = """
-from tests.serialization.test_meaning import First, Guest, signature
+from tests.serialization.test_values import First, Guest, signature
 take = signature(First.take)
 print(take.digest(take.bind(({"a", "b", "c", "d"}, {}, Guest("x")), {})).hex())
 """
@@ -446,7 +446,7 @@ class Plain(msgspec.Struct):
 
 @pytest.mark.parametrize("declared", [Shared, Defaulted, Rich, list[Defaulted], Defaulted | None])
 def test_a_default_that_all_instances_would_share_is_refused(declared: Any) -> None:
-    with pytest.raises(DeclarationError, match=r"would share one default of '(by_day|money)'"):
+    with pytest.raises(DeclarationError, match=r"'(by_day|money)'.*default_factory"):
         Encoding(declared, "it cannot be stored")
     Encoding(Plain, "it cannot be stored")
 
@@ -456,7 +456,7 @@ def test_a_field_of_structs_in_a_dataclass_is_refused() -> None:
     class Order:
         tags: list[str] = msgspec.field(default_factory=list)  # noqa: RUF009 - that is the mistake
 
-    with pytest.raises(DeclarationError, match=r"Order\.tags .*dataclasses\.field, .*Order a msgspec\.Struct"):
+    with pytest.raises(DeclarationError, match=r"Order\.tags .*dataclasses\.field, .*msgspec\.Struct"):
         Encoding(Order, "it cannot be stored")
 
 
@@ -466,5 +466,5 @@ def test_a_pydantic_1_model_is_refused_with_the_way_out() -> None:
     class Order(v1.BaseModel):
         buyer: str
 
-    with pytest.raises(DeclarationError, match=r"Order is a Pydantic 1 model"):
+    with pytest.raises(DeclarationError, match=r"Order .*Pydantic 1"):
         Encoding(Order, "it cannot be stored")
