@@ -27,15 +27,15 @@ from actorkit.cli.storage import archive, check_archive, compact, move_archive, 
 from actorkit.journal.archive.archiver import archive_of
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.packed_gaps import pack_gaps
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore, Store
-from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.backup import archive_location, back_up, damage_in
-from actorkit.journal.sqlite.backup import restore as put_back
+from actorkit.journal.sqlite.backup import restore as restore_file
 from actorkit.journal.survey import FAULTS_MAX, Survey, survey
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import operator_token
 from actorkit.persistence.known_schemas import MODULE
-from actorkit.serialization.schemas import described
+from actorkit.serialization.schemas import format_schema
 
 __all__ = ["journal"]
 
@@ -99,20 +99,20 @@ def check(url: str) -> None:
     Exits with status 1 if the journal is missing or has another version, if the role lacks a privilege, if the
     journal requires a standby and has none, or if its archive cannot be read from here.
     """
-    store = store_of(url)
-    if isinstance(store, SqliteJournal) and (schema := store.outdated_schema()) is not None:
+    local = parts_of(store_of(url)).local_file
+    if local is not None and (schema := local.outdated_schema()) is not None:
         click.echo(f"The journal has schema {schema}. It is migrated when it is next opened, or by `journal upgrade`.")
         return
     _check(url)
 
 
 def _check(url: str) -> None:
-    async def say(store: Store) -> None:
+    async def report(store: Store) -> None:
         click.echo("The journal is ready to use.")
         await check_standby(store)
         await check_archive(store)
 
-    with_journal(url, say)
+    with_journal(url, report)
 
 
 @journal.command("copy")
@@ -171,9 +171,9 @@ def _surveyed(url: str) -> Survey:
 
         async def work(store: Store) -> None:
             results.append(await survey(store, progress))
-            if isinstance(store, SqliteJournal):
+            if (local := parts_of(store).local_file) is not None:
                 # Entities are read through other indexes than the logs.
-                damage = await asyncio.to_thread(damage_in, store.file)
+                damage = await asyncio.to_thread(damage_in, local.file)
                 results[0].faults += [f"the database file: {each}" for each in damage]
 
         with_journal(url, work)
@@ -205,18 +205,18 @@ def restore(url: str, file: Path) -> None:
 
     Stop all nodes first. The replaced journal is kept in the same directory under another name.
     """
-    former = _with_file(url, "psql", lambda journal: put_back(journal, file))
+    former = _with_file(url, "psql", lambda journal: restore_file(journal, file))
     click.echo(f"Restored the journal. The previous file is kept as {former}." if former else "Restored the journal.")
 
 
 def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
-    store = journal_from_url(url)
-    if not isinstance(store, SqliteJournal):
+    local = parts_of(journal_from_url(url)).local_file
+    if local is None:
         raise click.ClickException(
             f"This command is for SQLite journals. For PostgreSQL, use {instead}; see docs/how-to/back-up.md."
         )
     try:
-        return work(store.file)
+        return work(local.file)
     except sqlite3.Error as error:
         raise click.ClickException(str(error)) from error
 
@@ -229,10 +229,10 @@ def token(url: str) -> None:
     Send it in the header "Authorization: Bearer TOKEN".
     """
 
-    async def say(store: Store) -> None:
+    async def report(store: Store) -> None:
         click.echo(operator_token(store.secret))
 
-    with_journal(url, say)
+    with_journal(url, report)
 
 
 @journal.command("drop-snapshots", cls=JournalCommand)
@@ -285,8 +285,8 @@ def forms(url: str, as_json: bool) -> None:
 
     async def read(store: Store) -> None:
         columns = "type", "event", "version", "fields", "release"
-        stored = sorted((await store.read_forms()).forms)
-        rows = [(*each[:3], described(each.form), each.release) for each in stored if each.event != MODULE]
+        stored = sorted((await parts_of(store).schemas.read_schemas()).forms)
+        rows = [(*each[:3], format_schema(each.form), each.release) for each in stored if each.event != MODULE]
         if as_json:
             click.echo(printable_json([dict(zip(columns, row, strict=True)) for row in rows]))
             return
@@ -312,8 +312,10 @@ def forget(url: str, type: str, event: str | None) -> None:
     """
 
     async def work(store: Store) -> None:
-        known = {form.event for form in (await store.read_forms()).forms if form.type == type} - {MODULE}
-        if not known or not (count := await store.forget_forms(type, event)):
+        known = {form.event for form in (await parts_of(store).schemas.read_schemas()).forms if form.type == type} - {
+            MODULE
+        }
+        if not known or not (count := await parts_of(store).schemas.forget_schemas(type, event)):
             raise click.ClickException(
                 f"The journal has no such event schema for {type!r}. Run `actorkit journal forms {redact(url)}` to "
                 "list the schemas."

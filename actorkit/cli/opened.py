@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, cast
 
 import click
 from rich.console import Console, RenderableType
@@ -16,8 +16,8 @@ from rich.table import Column, Table
 from actorkit import logs
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
-from actorkit.journal.protocols import KeptStore, Store
-from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 
 __all__ = [
@@ -88,9 +88,9 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
 
 async def migrate_sqlite(store: object) -> None:
     """Migrates an older SQLite journal with progress bars. Opening it would do the same without them."""
-    if isinstance(store, SqliteJournal):
+    if (local := parts_of(store).local_file) is not None:
         with progress_shown() as progress:
-            await store.upgrade(progress)
+            await local.upgrade(progress)
 
 
 def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
@@ -108,13 +108,15 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
 
 
 def store_of(url: str) -> KeptStore:
-    store: Store = journal_from_url(url)
-    if not isinstance(store, KeptStore):
+    """Create the store for a URL, without opening it. Exit with an error if the URL names an in-memory journal."""
+    store = journal_from_url(url)
+    if parts_of(store).maintenance is None:
         raise click.ClickException(
             f"{redact(url)} is an in-memory journal, which no other process can open. Give a sqlite:// or "
             "postgresql:// URL."
         )
-    return store
+    # A URL never names a wrapper, so the store has the maintenance methods itself.
+    return cast("KeptStore", store)
 
 
 @contextmanager

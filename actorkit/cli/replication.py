@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Any
 
 import click
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.cli.opened import as_json, store_of, with_journal, with_store
 from actorkit.cli.options import JournalCommand
 from actorkit.journal.comparing import lag_of, lost_records
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore, Recorded, Store
-from actorkit.journal.standby import StandbyStore
 from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
 
 __all__ = ["check_standby", "diff", "lag", "require"]
-
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @click.command(cls=JournalCommand)
@@ -39,11 +37,12 @@ def require(url: str, standby: bool | None) -> None:
         raise click.UsageError("Give --standby or --no-standby. `actorkit journal check` shows the current state.")
 
     async def work(store: Store) -> None:
-        if not isinstance(store, StandbyStore):
+        part = parts_of(store).standby
+        if part is None:
             raise click.ClickException("Only a PostgreSQL journal can have a standby. Give a postgresql:// URL.")
-        if store.read_only:
+        if part.read_only:
             raise click.ClickException("The URL has read_only=true. Give the primary's URL without that parameter.")
-        await store.require_standby(standby)
+        await part.require_standby(standby)
         await check_standby(store)
         if not standby:
             click.echo("No standby is required.")
@@ -53,9 +52,10 @@ def require(url: str, standby: bool | None) -> None:
 
 async def check_standby(store: Store) -> None:
     """Reports a standby requirement, if any. Raises ``ClickException`` while it stops commands."""
-    if not isinstance(store, StandbyStore) or store.read_only:
+    standby = parts_of(store).standby
+    if standby is None or standby.read_only:
         return
-    state = await store.standby_state()
+    state = await standby.standby_state()
     if state.problem:
         raise click.ClickException(state.problem)
     if state.required:
@@ -129,8 +129,8 @@ def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable
         other = store_of(second)
         try:
             for store in (one, other):
-                if isinstance(store, StandbyStore):
-                    store.allow_standby()
+                if (standby := parts_of(store).standby) is not None:
+                    standby.allow_standby()
                 await store.find()
                 await store.open(None)
             await work(one, other)
@@ -147,7 +147,7 @@ def _exported(record: Recorded) -> dict[str, Any]:
     return {
         "entity": record.stream,
         "version": record.sequence or None,
-        "time": _EPOCH + timedelta(microseconds=record.time_us),
+        "time": from_unix_us(record.time_us),
         "event": record.type or None,
         "fields": _fields_of(record),
         "by": metadata.handler,

@@ -17,8 +17,9 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.identity import identity_of
+from actorkit.journal.parts import parts_of
 from actorkit.journal.positions import POSITION_MASK
-from actorkit.journal.protocols import InboxStore, KeptStore, Row, ShardStatus
+from actorkit.journal.protocols import KeptStore, Row, ShardStatus
 from actorkit.journal.removed_ids import removal_counts
 
 __all__ = ["copy_journal"]
@@ -40,9 +41,7 @@ _GAPS: Final[dict[str, Row]] = {"gap": (0,)}
 """These two are copied only from a journal that has used deletion or retention. Others may lack the tables."""
 _REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
 """A PostgreSQL journal that has not been upgraded lacks this table."""
-_NOBODY: Final = ""
-"""A name that is no member's, used only to ask who the members are."""
-_ANNOUNCES_WITHIN_S: Final = 3.0
+_HEARTBEAT_WITHIN_S: Final = 3.0
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
 _PAGE_BYTES: Final = 4 << 20
@@ -57,7 +56,7 @@ async def copy_journal(
     how much of it, and of how much. Raises ``ConfigurationError`` for a journal in use, and for a target with something
     else; ``JournalUnavailable`` where the source has changed meanwhile; ``JournalCorrupt`` where the copy differs.
     """
-    users = await _living_members(source)
+    users = await _live_members(source)
     if users and not in_use:
         raise ConfigurationError(
             f"These nodes use the journal: {', '.join(users[:5])}. Stop them first. Or copy most of it now with "
@@ -93,7 +92,7 @@ async def copy_journal(
         raise JournalUnavailable(
             "The journal was used while it was copied. Stop its nodes, and run the copy again to finish it."
         )
-    if isinstance(source, InboxStore) and await source.last_posted():
+    if (inbox := parts_of(source).inbox) is not None and await inbox.last_posted():
         raise ConfigurationError(
             "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
             "node process them, and run the copy again."
@@ -104,12 +103,13 @@ async def copy_journal(
     return True
 
 
-async def _living_members(store: KeptStore) -> list[str]:
+async def _live_members(store: KeptStore) -> list[str]:
     """Returns the members that still announce themselves: one that was killed is listed until others notice."""
-    before = {member.member: member.beats for member in await store.announce(_NOBODY, b"")}
+    members = parts_of(store).members
+    before = {member.member: member.beats for member in await members.list_members()}
     if before:
-        await asyncio.sleep(_ANNOUNCES_WITHIN_S)
-    return [each.member for each in await store.announce(_NOBODY, b"") if each.beats != before.get(each.member)]
+        await asyncio.sleep(_HEARTBEAT_WITHIN_S)
+    return [each.member for each in await members.list_members() if each.beats != before.get(each.member)]
 
 
 async def _begin(source: KeptStore, target: KeptStore) -> None:

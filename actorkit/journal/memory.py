@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from heapq import nsmallest
 from itertools import chain, islice
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
+from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
-from actorkit.journal.bulk import OUTCOME_MAX_BYTES, UNDECIDED, AskedKey, Skimmed
 from actorkit.journal.checks import (
     NUMBER_BITS,
     STARTS_MAX_BYTES,
@@ -22,13 +22,17 @@ from actorkit.journal.checks import (
     refusals,
     shards_of_new,
 )
-from actorkit.journal.listing import DELETED_TYPE, ScannedStream, live_streams
-from actorkit.journal.protocols import (
+from actorkit.journal.listing import live_streams
+from actorkit.journal.records import (
     ANY,
+    DELETED_TYPE,
+    OUTCOME_MAX_BYTES,
+    UNDECIDED,
     Acquired,
     Append,
     Appended,
     AppendResult,
+    AskedKey,
     Capabilities,
     Conflict,
     Due,
@@ -37,24 +41,30 @@ from actorkit.journal.protocols import (
     EventPage,
     Feature,
     Fenced,
+    Gap,
     Gone,
     Held,
+    IdPage,
     NewEvent,
+    PendingOrigin,
     Presence,
     Recorded,
     Refused,
     RefusedCall,
+    Removal,
     RunEntry,
     RunNote,
+    ScannedStream,
     Settlement,
     ShardStatus,
+    Skimmed,
     StoredForms,
     StoredSnapshot,
     StreamOrigin,
     StreamStart,
 )
-from actorkit.journal.removal import Gap, Gaps, PendingOrigin, Removal
-from actorkit.journal.removed_ids import IdPage, MemoryIdPages
+from actorkit.journal.removal import Gaps
+from actorkit.journal.removed_ids import MemoryIdPages
 
 __all__ = ["MemoryJournal"]
 
@@ -116,12 +126,17 @@ class MemoryJournal:
 
     Args:
         payload_max_bytes: The maximum size of a record's payload, metadata or outcome.
+        clock: Deprecated, and ignored.
     """
 
     removes_records = True
     counts_removals = True
+    pipelined = False
 
-    def __init__(self, *, payload_max_bytes: int = 1 << 20) -> None:
+    def __init__(self, *, payload_max_bytes: int = 1 << 20, clock: object = NOT_PASSED) -> None:
+        warn_if_passed(
+            clock, "MemoryJournal(clock=...)", since="0.2.0", advice="a journal reads no clock, so remove it"
+        )
         self._capabilities = Capabilities(
             durable=False,
             multi_process=False,
@@ -638,6 +653,10 @@ class MemoryJournal:
             self._members[member] = Presence(member, self._joined, 1, record)
         return list(self._members.values())
 
+    async def list_members(self) -> list[Presence]:
+        self._check_open()
+        return list(self._members.values())
+
     async def depart(self, member: str) -> None:
         self._check_open()
         self._members.pop(member, None)
@@ -695,6 +714,11 @@ class MemoryJournal:
         for key in forgotten:
             del self._forms[key]
         return len(forgotten)
+
+    if not TYPE_CHECKING:
+        claim = identity = load_cursor = renew = save_cursor = RemovedAttribute(
+            since="0.1.1", advice="nodes hold membership leases instead, and actorkit.projection keeps its own cursors"
+        )
 
 
 _NO_STREAM = _Stream()

@@ -113,7 +113,7 @@ async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: boo
     release has created is left alone until a call with ``turn_on``, which raises ``ConfigurationError`` while one of
     that release's nodes is running.
     """
-    tables = parts_of(store).gap_tables or getattr(store, "gap_tables", None)
+    tables = parts_of(store).gap_tables
     if tables is None:
         return 0
     if turn_on:

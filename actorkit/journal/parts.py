@@ -59,6 +59,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "FLAT_NAMES",
+    "WRITES",
     "Appender",
     "Browser",
     "BulkReads",
@@ -642,6 +643,12 @@ FLAT_NAMES: Final = {
     "forget_schemas": "forget_forms",
 }
 """The released flat name of each operation that has another name in its part."""
+
+WRITES: Final = frozenset(
+    {"append", "retry_refused", "drop_refused", "save_snapshot", "delete_snapshots", "acquire", "release"}
+    | {"announce", "depart", "enter_release", "forget_forms", "use_feature", "write_id_pages", "remove_records"}
+)
+"""The methods of ``MemoryJournal`` that change stored data. The simulated store queues, syncs and loses these."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

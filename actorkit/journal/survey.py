@@ -17,7 +17,7 @@ import msgspec
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalUnavailable
-from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
@@ -64,7 +64,7 @@ async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Sur
             async for position in _survey_shard(store, shard, found):
                 progress("read", done + position, total)
             await _check_head(store, shard, found)
-            if isinstance(archive := getattr(store, "archive", None), ArchiveReader):
+            if (archive := parts_of(store).archive) is not None:
                 await _retried(partial(archive.check_segments, shard.shard))
         except JournalCorrupt as error:
             _add(found, f"shard {shard.shard}: {error}")
@@ -114,7 +114,7 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
             if record.epoch < epoch:
                 _add(found, f"{where}: written under epoch {record.epoch}, after epoch {epoch}")
             position, epoch = record.position, max(epoch, record.epoch)
-            for fault in _look_at(record, streams):
+            for fault in _faults_of(record, streams):
                 _add(found, f"{where}: {fault}")
         found.records += len(page)
         yield position
@@ -143,7 +143,7 @@ def _add(found: Survey, fault: str) -> None:
         found.faults.append(fault)
 
 
-def _look_at(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
+def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
     """Says what is wrong with a record."""
     if record.outcome and (why := _unreadable(record.outcome)):
         yield f"its stored outcome cannot be read: {why}"

@@ -15,6 +15,8 @@ from __future__ import annotations
 from urllib.parse import unquote, urlsplit
 
 from actorkit._postgres.dsn import postgres_body
+from actorkit._util.deprecation import NOT_PASSED, warn_if_passed
+from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
@@ -23,14 +25,15 @@ from actorkit.journal.sqlite import SqliteJournal
 
 __all__ = ["journal_from_url", "redact"]
 
-_THERE_ARE = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or postgresql://host/database."
+_VALID_URLS = "Use memory://, sqlite:///relative.db, sqlite:////absolute.db or postgresql://host/database."
 
 
-def journal_from_url(url: str) -> Store:
-    """Creates the store for a journal URL, without opening it.
+def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
+    """Create the store for a journal URL, without opening it.
 
     Args:
         url: A `memory://`, `sqlite://` or `postgresql://` URL, or a libpq connection string.
+        clock: Deprecated, and ignored.
 
     Returns:
         The store.
@@ -38,16 +41,17 @@ def journal_from_url(url: str) -> Store:
     Raises:
         ConfigurationError: The URL is invalid, or its driver is not installed.
     """
+    warn_if_passed(clock, "journal_from_url(clock=...)", since="0.2.0", advice="a journal reads no clock, so remove it")
     if postgres_body(url) is not None:
         return _postgres(url)
     shown = redact(url)
     try:
         parts = urlsplit(url)
     except ValueError:
-        raise ConfigurationError(f"The journal URL {shown!r} is malformed. {_THERE_ARE}") from None
+        raise ConfigurationError(f"The journal URL {shown!r} is malformed. {_VALID_URLS}") from None
     if parts.query or parts.fragment:
         raise ConfigurationError(
-            f"The journal URL {shown!r} has parameters, and this kind of journal takes none. {_THERE_ARE}"
+            f"The journal URL {shown!r} has parameters, and this kind of journal takes none. {_VALID_URLS}"
         )
     if parts.scheme == "memory":
         if parts.netloc or parts.path.strip("/"):
@@ -58,11 +62,11 @@ def journal_from_url(url: str) -> Store:
     if parts.scheme == "sqlite":
         file = unquote(parts.path)[1:]
         if parts.netloc or not file:
-            raise ConfigurationError(f"The journal URL {shown!r} names no file. {_THERE_ARE}")
+            raise ConfigurationError(f"The journal URL {shown!r} names no file. {_VALID_URLS}")
         return SqliteJournal(file)
     if parts.scheme == "nats":
-        raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_THERE_ARE}")
-    raise ConfigurationError(f"The journal URL {shown!r} has an unknown scheme. {_THERE_ARE}")
+        raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_VALID_URLS}")
+    raise ConfigurationError(f"The journal URL {shown!r} has an unknown scheme. {_VALID_URLS}")
 
 
 def _postgres(url: str) -> Store:
@@ -71,8 +75,7 @@ def _postgres(url: str) -> Store:
     except ModuleNotFoundError as error:
         if error.name != "asyncpg":
             raise
-        text = "A PostgreSQL journal needs the package asyncpg. Install it with: pip install 'actorkit[postgres]'"
-        raise ConfigurationError(text) from error
+        raise ConfigurationError(missing_package("A PostgreSQL journal", "asyncpg", extra="postgres")) from error
     try:
         return PostgresJournal(url)
     except ConfigurationError as error:

@@ -13,6 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.identity import is_journal, journal_id
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
@@ -200,7 +201,7 @@ class Health:
     ) -> Problem | None:
         if state is None:
             return Problem("dropped", "it was dropped. Restart the program to create it again")
-        if getattr(self._store, "is_replaced", False):
+        if (local := parts_of(self._store).local_file) is not None and local.is_replaced:
             return Problem("other_journal", "a restore has replaced the journal's file. Restart this process")
         problem = journal_problem(state, positions, self._store, heads)
         if problem and problem.reason == "other_journal" and await has_consumed_from(self._store, self.cursors, heads):

@@ -15,8 +15,8 @@ from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
-from actorkit.journal.protocols import KeptStore, Store
-from actorkit.journal.standby import StandbyStore
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
@@ -84,7 +84,7 @@ class Projections:
         self.engine = engine_of(url, password=password)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
         source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
-        if isinstance(source.store, StandbyStore) and source.store.read_only:
+        if parts_of(source.store).read_only:
             # A read-only system serves no shards.
             source = _Apart(source.store)
         self._store = source.store if isinstance(events, str) else None
@@ -118,8 +118,8 @@ class Projections:
                 "table_rows there, or start ActorSystem('memory://') in an ordinary async test."
             )
         try:
-            if isinstance(self._store, KeptStore):
-                await self._store.find()
+            if self._store is not None and (maintenance := parts_of(self._store).maintenance) is not None:
+                await maintenance.find()
                 await self._store.open(None)
             await self._prepare()
         except BaseException:

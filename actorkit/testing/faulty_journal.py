@@ -16,21 +16,18 @@ import asyncio
 import enum
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
-from actorkit.journal.listing import ScannedStream, scan_streams
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
-    Capabilities,
     Fenced,
     Refused,
     Store,
     StoredSnapshot,
 )
-from actorkit.journal.removal import removal_store
-from actorkit.journal.removed_ids import id_page_store
 from actorkit.testing.forwarding import ForwardingStore
 
 __all__ = ["BatchFault", "FaultyJournal", "Spoil"]
@@ -66,12 +63,22 @@ class Spoil:
 
 AppendFault: TypeAlias = BatchFault | Spoil | JournalError | None
 
+_REPORTED_AS: Final = {
+    "recent.read_stream": "read_stream",
+    "recent.read_events": "read_events",
+    "bulk.find_keys": "find_key",
+    "bulk.skim_events": "read_stream",
+    "scan.scan_streams": "streams",
+    "members.list_members": "announce",
+}
+"""The operations that replace a flat method. ``on_read`` gets that method's name, so that its faults hit both."""
+
 
 class FaultyJournal(ForwardingStore):
     """A ``Store`` in front of another one. ``batches`` keeps what was appended, in the order it came."""
 
     def __init__(self, inner: Store) -> None:
-        self.inner = inner
+        super().__init__(inner)
         self.faults: deque[AppendFault] = deque()
         self.on_append: Callable[[Sequence[Append]], AppendFault] | None = None
         self.on_read: Callable[[str], JournalError | None] | None = None
@@ -84,13 +91,13 @@ class FaultyJournal(ForwardingStore):
     @property
     def hung(self) -> int:
         """The number of batches that hang."""
-        return sum(not gate.done() for gate in self._hung)
+        return sum(not hold.done() for hold in self._hung)
 
     async def release_hung(self, count: int | None = None) -> None:
         """Lets the oldest ``count`` hanging batches go on (all of them), and waits until they have."""
-        waiting = [gate for gate in self._hung if not gate.done()]
-        for gate in waiting[:count]:
-            gate.set_result(None)
+        waiting = [hold for hold in self._hung if not hold.done()]
+        for hold in waiting[:count]:
+            hold.set_result(None)
         for _ in range(10):
             await asyncio.sleep(0)
 
@@ -131,12 +138,12 @@ class FaultyJournal(ForwardingStore):
 
     async def _hang(self, batch: Sequence[Append], *, stored: bool) -> list[AppendResult]:
         """The batch goes on by itself, as a request does that has left: cancelling the caller does not recall it."""
-        gate: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._hung.append(gate)
+        hold: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._hung.append(hold)
 
         async def late() -> list[AppendResult]:
-            await gate
-            self._hung.remove(gate)
+            await hold
+            self._hung.remove(hold)
             if not stored:
                 raise AppendUncertain("injected: a time-out, nothing is stored")
             return await self.inner.append(batch)
@@ -153,57 +160,20 @@ class FaultyJournal(ForwardingStore):
             if error is not None:
                 raise error
 
-    # ------------------------------------------------------------------------------------------------- passed through
-
-    @property
-    def capabilities(self) -> Capabilities:
-        return self.inner.capabilities
-
-    @property
-    def shards(self) -> int:
-        return self.inner.shards
-
-    @property
-    def generation(self) -> int:
-        return self.inner.generation
-
-    @property
-    def local_host(self) -> str:
-        return self.inner.local_host
-
-    @property
-    def secret(self) -> bytes:
-        return self.inner.secret
-
-    @property
-    def identity(self) -> int:
-        return getattr(self.inner, "identity", 0)
-
-    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
-        self._check("streams")
-        return await scan_streams(self.inner, type, after=after, limit=limit)
-
-    async def open(self, shards: int | None) -> None:
-        await self.inner.open(shards)
-
     async def close(self) -> None:
-        """Batches that still hang are never stored."""
-        for gate in self._hung:
-            gate.cancel()
+        """Close the inner store. Batches that still hang are never stored."""
+        for hold in self._hung:
+            hold.cancel()
         await self.inner.close()
 
-    @property
-    def removes_records(self) -> bool:
-        return removal_store(self.inner) is not None
-
-    @property
-    def counts_removals(self) -> bool:
-        return id_page_store(self.inner) is not None
-
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
-        self._check(method)
+        self._check(_REPORTED_AS.get(method, method))
         if method == "save_snapshot" and self.on_save_snapshot is not None:
             error = self.on_save_snapshot(args[0])
             if error is not None:
                 raise error
-        return await getattr(self.inner, method)(*args, **options)
+        return await super()._forward(method, *args, **options)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = deprecated_names(__name__, {"Fault": DeprecatedName(f"{__name__}:BatchFault", "0.2.0")})

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
-from actorkit.journal.bulk import OUTCOME_MAX_BYTES, UNDECIDED, bulk_store
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import (
     Acquired,
     Append,
@@ -32,6 +32,7 @@ from actorkit.journal.protocols import (
     StoredForms,
     StoredSnapshot,
 )
+from actorkit.journal.records import OUTCOME_MAX_BYTES, UNDECIDED
 from actorkit.testing.contract.kit import (
     OWNER,
     SHARDS,
@@ -44,6 +45,7 @@ from actorkit.testing.contract.kit import (
 )
 from actorkit.testing.contract.members import MemberSpec
 from actorkit.testing.contract.outbox import DueSpec
+from actorkit.testing.contract.parts import PartsSpec
 from actorkit.testing.contract.runs import RunSpec
 from actorkit.testing.contract.shared import SharedSpec
 
@@ -62,7 +64,7 @@ PAYLOADS = (
 
 
 @pytest.mark.asyncio
-class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
+class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, SharedSpec):
     """The tests that every `Store` must pass. Subclass it and define the fixture `make`."""
 
     # ------------------------------------------------------------------------------------------------------- opening
@@ -396,7 +398,7 @@ class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
         for (stream, key, since_us), outcome in list(expected.items())[599:]:
             found = await store.find_key(stream, key, since_us=since_us)
             assert (found and found.outcome) == (large if outcome == UNDECIDED else outcome)
-        if (bulk := bulk_store(store)) is not None:
+        if (bulk := parts_of(store).bulk) is not None:
             assert await bulk.find_keys(list(expected)) == list(expected.values())
             not_text, stored = await bulk.find_keys([("pool/a", "\ud800", 0), ("pool/a", "a", 0)])
             assert not_text in (None, UNDECIDED)
@@ -407,7 +409,7 @@ class JournalSpec(MemberSpec, DueSpec, RunSpec, SharedSpec):
         await store.append([*appends, outcome_of(5, b"no", key="k")])
         events = await store.read_stream("pool/a", after=1, limit=3)
         assert [event.metadata for event in events] == [b"\0\1", b"\0\2", b"\0\3"]
-        if (bulk := bulk_store(store)) is not None:
+        if (bulk := parts_of(store).bulk) is not None:
             times_us, metadata = await bulk.skim_events("pool/a", first=2, last=4)
             assert sorted(times_us) == [1, 2, 3]
             assert sorted(metadata[n : n + 2] for n in range(0, len(metadata), 2)) == [e.metadata for e in events]

@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.listing import DELETED_TYPE, scan_streams
+from actorkit.journal.listing import scan_streams
+from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import (
     Append,
     Appended,
@@ -22,7 +23,8 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
     StreamOrigin,
 )
-from actorkit.journal.removal import Gap, PendingOrigin, Removal, RemovalStore, gaps_of, removal_store
+from actorkit.journal.records import DELETED_TYPE
+from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 
 __all__ = ["RemovalSpec"]
@@ -47,9 +49,9 @@ def _whole(records: list[Recorded]) -> Removal:
     return _before(records[-1], records)._replace(whole=True)
 
 
-async def _removing(store: Store) -> RemovalStore:
+async def _removing(store: Store) -> Removals:
     await store.use_feature("retention")
-    removing = removal_store(store)
+    removing = parts_of(store).removals
     assert removing is not None
     return removing
 
@@ -112,9 +114,9 @@ class RemovalSpec(StoreSpec):
                 *(outcome_of(n, b"no", key="k", stream=f"pool/{id}") for id, n in zip("bcd", (1, 2, 0), strict=True)),
             ]
         )
-        scanned = await scan_streams(store, "pool", after="", limit=9)
-        if not any(each.is_deleted for each in scanned) and "scan_streams" not in vars(type(store)):
+        if parts_of(store).scan is None:
             return
+        scanned = await scan_streams(store, "pool", after="", limit=9)
         assert [each.stream for each in scanned] == [f"pool/{id}" for id in "abcde"]
         assert [each[1:] for each in scanned] == [
             (True, False),

@@ -46,6 +46,9 @@ class _Engine(MemoryJournal):
     def _settle(self, append: Append, settles: Settlement) -> bool:
         return super()._settle(append, settles) or not self._settles
 
+    find_keys = MemoryJournal.find_keys
+    """Keeps the bulk reads, which the override of ``read_stream`` would switch off. They go through that override."""
+
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         if self._expect:
             return await super().read_stream(stream, after=after, limit=limit)

@@ -11,22 +11,21 @@ on by itself: cancelling the call that sent it, or killing the process, does not
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, NamespaceMismatch
-from actorkit.journal.bulk import AskedKey, Skimmed
 from actorkit.journal.checks import SHARDS_DEFAULT
-from actorkit.journal.listing import ScannedStream
+from actorkit.journal.parts import WRITES, StoreParts, parts_of
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
     Capabilities,
     Refused,
 )
-from actorkit.testing.forwarding import WRITES, ForwardingStore
+from actorkit.testing.forwarding import ForwardingStore
 from actorkit.testing.simulation.disk import Disk, Write
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.process import Process
@@ -473,6 +472,7 @@ class StoreConnection(ForwardingStore):
 
     def __init__(self, store: SimulatedStore, *, node: str = "", process: Process | None = None) -> None:
         """``process`` is where answers arrive: that which is running now unless given."""
+        super().__init__()
         self.node = node
         self.process = process or store.loop.current
         self.failed: JournalFailed | None = None
@@ -500,7 +500,12 @@ class StoreConnection(ForwardingStore):
     def secret(self) -> bytes:
         return self._store.secret
 
+    def _parts_behind(self) -> StoreParts:
+        return parts_of(self._store.disk.store)
+
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
+        # The disk's engine is flat, so an operation of any part is a method of the engine itself.
+        method = method.rpartition(".")[2]
         if self.failed is not None:
             raise self.failed
         if not self._open:
@@ -509,18 +514,6 @@ class StoreConnection(ForwardingStore):
         future = loop.create_future()
         self._store.send(StoreRequest(self, method, args, options, future, loop.now_s, shifts=method in WRITES))
         return await future
-
-    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
-        found: list[bytes | None] = await self._forward("find_keys", list(asked))
-        return found
-
-    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
-        found: list[ScannedStream] = await self._forward("scan_streams", type, after=after, limit=limit)
-        return found
-
-    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
-        skimmed: Skimmed = await self._forward("skim_events", stream, first=first, last=last)
-        return skimmed
 
     async def open(self, shards: int | None) -> None:
         self._open = True
