@@ -286,7 +286,7 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
 
 
 def write_page(results: Results, docs: Path) -> Path:
-    """Writes the pages into ``docs`` and their plots into ``docs/images``, and returns the path of ``benchmarks.md``."""
+    """Writes the pages into ``docs`` and their plots into ``docs/images``. Returns the main page's path."""
     images, page = docs / "images", docs / "benchmarks.md"
     images.mkdir(exist_ok=True)
     page.write_text("\n\n".join(_blocks(results, images)) + "\n")
