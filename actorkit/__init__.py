@@ -5,6 +5,9 @@ Start with `ActorSystem`. Define entities with `PersistentActor`, `State` and `E
 
 The packages form layers, and each imports only those below it. `.importlinter` lists and enforces them, and
 `docs/explanation/architecture.md` explains them.
+
+Importing this package loads only the API for declaring entities and workflows. The runtime, with its slow libraries,
+is loaded by the first `ActorSystem`.
 """
 
 import sys as _sys
@@ -17,10 +20,8 @@ from actorkit._util.gc_tuning import tune_gc
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.call_context import context, current_context
-from actorkit.client import Client
 from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
-from actorkit.erasure import Erasure, Vault
 from actorkit.errors import (
     ActorkitError,
     CallError,
@@ -35,7 +36,7 @@ from actorkit.errors import (
     StepFailed,
     Unavailable,
 )
-from actorkit.node import ActorSystem, run
+from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
@@ -44,6 +45,7 @@ from actorkit.persistence.indexes import by, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.stream_starts import Deleted
+from actorkit.process import run
 from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
@@ -57,10 +59,21 @@ from actorkit.workflow.run_context import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:
+    from actorkit.client import Client
+    from actorkit.erasure import Erasure, Vault
     from actorkit.limits import Debounce, Limit, Rule
     from actorkit.schedules import Cron, Schedule
 else:
-    _LAZY = {"Debounce": "limits", "Limit": "limits", "Rule": "limits", "Cron": "schedules", "Schedule": "schedules"}
+    _LAZY = {
+        "Client": "client",
+        "Erasure": "erasure",
+        "Vault": "erasure",
+        "Debounce": "limits",
+        "Limit": "limits",
+        "Rule": "limits",
+        "Cron": "schedules",
+        "Schedule": "schedules",
+    }
     _deprecated_name = _deprecation.deprecated_names(
         __name__,
         {

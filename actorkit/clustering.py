@@ -1,13 +1,12 @@
-"""Clustering: this process among the others that have the same journal. Wires remoting, membership and sharding."""
+"""Connects a node to its cluster, by tying remoting, membership, sharding and the read model together."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from actorkit._util.clock import Clock, Randomness
+from actorkit._util.clock import Randomness
 from actorkit.cluster.cluster import Cluster
-from actorkit.config import SystemSettings
-from actorkit.errors import ConfigurationError, ConnectionFailed, JournalFailed
+from actorkit.errors import ConfigurationError, ConnectionFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.readmodel.read_model import ReadModel
@@ -15,20 +14,21 @@ from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
 from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.security import is_any_address
+from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Acceptor, Link, LinkHandler, Transport
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.region import Region
 
-__all__ = ["Clustering"]
+__all__ = ["Clustering", "remoting_for"]
 
 _AROUND_PAYLOAD_BYTES = 1 << 16
-"""The most that a message has besides a payload of the journal: names, ids, traces."""
+"""The room that a message needs beside a journal payload, for names, ids and traces."""
 
 
 class NoTransport:
-    """The ``Transport`` of a process whose journal nobody else can open: there is nobody to talk to."""
+    """The ``Transport`` of a node whose journal no other process can open. Such a node has no peers."""
 
     private = True
 
@@ -42,87 +42,74 @@ class NoTransport:
         pass
 
 
+def remoting_for(
+    node: NodeId,
+    store: Store,
+    settings: RemotingSettings,
+    randomness: Randomness,
+    *,
+    listen: str | None,
+    advertise: str | None,
+    tls: TlsContexts | None,
+    transport: Transport | None,
+) -> Remoting:
+    """Build a node's remoting, with the secret and the default address that its open store provides.
+
+    Raises ``ConfigurationError`` if an address is invalid, or if a record of the journal might not fit in a message.
+    """
+    largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
+    if settings.wire.message_max_bytes < largest:
+        raise ConfigurationError(
+            f"WireSettings.message_max_bytes is {settings.wire.message_max_bytes}, but the journal's "
+            f"records may need messages of up to {largest} bytes. Set it to at least that size on every node."
+        )
+    listen = listen or f"{store.local_host}:0"
+    host, _, port = listen.rpartition(":")
+    if transport is None:
+        transport = AiohttpTransport(settings, tls=tls) if store.capabilities.multi_process else NoTransport()
+    return Remoting(
+        node=node,
+        address=advertise or f"{store.local_host if is_any_address(listen) else host}:{port}",
+        transport=transport,
+        randomness=randomness,
+        secret=store.secret or None,
+        listen=listen,
+        settings=settings,
+    )
+
+
 class Clustering:
-    """One node's part in its cluster."""
+    """Joins and leaves the cluster, and passes changes of members and connections to the parts that depend on them."""
 
-    def __init__(
-        self,
-        *,
-        node: NodeId,
-        store: Store,
-        settings: SystemSettings,
-        clock: Clock,
-        randomness: Randomness,
-        listen: str | None,
-        advertise: str | None,
-        tls: TlsContexts | None,
-        transport: Transport | None,
-    ) -> None:
-        """Wires the parts to a store that is open. Raises ``ConfigurationError``."""
-        largest = max(store.capabilities.payload_max_bytes, CONTENT_MAX_BYTES) + _AROUND_PAYLOAD_BYTES
-        if settings.remoting.wire.message_max_bytes < largest:
-            raise ConfigurationError(
-                f"WireSettings.message_max_bytes is {settings.remoting.wire.message_max_bytes}, but the journal's "
-                f"records may need messages of up to {largest} bytes. Set it to at least that size on every node."
-            )
-        self._node = node
-        self._store = store
-        self._settings = settings
-        self._clock = clock
-        self._randomness = randomness
-        listen = listen or f"{store.local_host}:0"
-        host, _, port = listen.rpartition(":")
-        if transport is None:
-            transport = (
-                AiohttpTransport(settings.remoting, tls=tls) if store.capabilities.multi_process else NoTransport()
-            )
-        self.remoting = Remoting(
-            node=node,
-            address=advertise or f"{store.local_host if is_any_address(listen) else host}:{port}",
-            transport=transport,
-            randomness=randomness,
-            secret=store.secret or None,
-            listen=listen,
-            settings=settings.remoting,
-        )
-        self.cluster: Cluster
-        self.incoming: Incoming
-        self._region: Region
-        self._read_model: ReadModel
-
-    async def listen(
-        self, *, owns: bool, client: bool = False, labels: dict[str, str], fatal: Callable[[JournalFailed], None]
-    ) -> None:
-        """Listens for other nodes. Raises ``OSError`` where the address cannot be bound."""
-        await self.remoting.start()
-        self.cluster = Cluster(
-            self.remoting,
-            self._store,
-            node=self._node,
-            clock=self._clock,
-            randomness=self._randomness,
-            fatal=fatal,
-            owns=owns,
-            client=client,
-            labels=labels,
-            settings=self._settings.cluster,
-        )
-        self.remoting.expects = self.cluster.expects
-
-    def start(self, region: Region, read_model: ReadModel) -> None:
-        """Joins the others, with a region that has been started and a read model that has all types."""
-        read_model.replicate(self.remoting, region, is_off=self.cluster.myself.client)
-        self._read_model = read_model
+    def __init__(self, cluster: Cluster, remoting: Remoting, region: Region, read_model: ReadModel) -> None:
+        self.cluster = cluster
+        """The node's view of the membership."""
+        self.remoting = remoting
+        """The node's connections to its peers."""
+        self.incoming = Incoming(region, remoting)
+        """The receiver of calls from other nodes."""
         self._region = region
-        self.incoming = Incoming(region, self.remoting)
-        self.cluster.subscribe(self._changed)
+        self._read_model = read_model
+
+    def start(self) -> None:
+        """Join the cluster. The region must have been started, and the read model must have all its entity types."""
+        self._read_model.replicate(self.remoting, self._region, is_off=self.cluster.myself.client)
+        self.remoting.expects = self.cluster.expects
         self.remoting.subscribe(self._peer_changed)
-        self.cluster.start(region.leases)
+        self.cluster.subscribe(self._members_changed)
+        self.cluster.start(self._region.leases)
 
     async def leave(self) -> None:
-        """Hands all shards off, and waits for a limited time until others have them."""
+        """Hand off all shards, and wait for a limited time until other nodes own them."""
         self.cluster.leave()
-        await self._region.leases.wait_until_handed_off()
+        await self._region.leases.handed_over()
+
+    async def stop(self) -> None:
+        """Hand off the shards, finish the calls in progress, and end the node's membership."""
+        await self.leave()
+        await self._region.stop()
+        await self._read_model.stop()
+        await self.cluster.stop()
 
     def _peer_changed(self, event: PeerEvent) -> None:
         replicator = self._read_model.replicator
@@ -137,7 +124,7 @@ class Clustering:
             self.cluster.lost(event.address)
             replicator.lost_contact(event.address)
 
-    def _changed(self) -> None:
+    def _members_changed(self) -> None:
         others = (member for member in self.cluster.members if member.node != self.cluster.myself.node)
         self._read_model.replicator.set_peers(
             member.address

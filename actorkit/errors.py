@@ -112,7 +112,7 @@ __all__ = [
 
 
 def _ended(clause: str) -> str:
-    """Adds a full stop unless the text has one."""
+    """Return the text with a full stop added, unless it already ends a sentence."""
     return clause if clause.endswith((".", "?", "!")) else f"{clause}."
 
 
@@ -161,7 +161,7 @@ class Rejected(CallError):
 
     def __new__(cls, *args: Any, **_: Any) -> Self:
         rejected = super().__new__(cls, *args)
-        # A subclass need not call the ``__init__`` of this one.
+        # Set the defaults here, because a subclass need not call ``Rejected.__init__``.
         rejected.reason, rejected.details = "", {}
         return rejected
 
@@ -191,7 +191,7 @@ class Rejected(CallError):
 
     @staticmethod
     def rebuild(code: str, attributes: Mapping[str, Any], args: tuple[Any, ...] = ()) -> Rejected:
-        """Recreates a rejection that was stored or sent between nodes.
+        """Recreate a rejection that was stored or sent between nodes.
 
         Args:
             code: The code of its class.

@@ -1,88 +1,72 @@
-"""`ActorSystem` and `run`. This module is the only place that wires the other packages together."""
+"""``ActorSystem``, the public API and life cycle of one node. ``assembly`` builds the parts that do its work.
+
+The runtime is imported inside the methods that need it, so that ``import actorkit`` stays fast.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
-from collections.abc import (
-    AsyncGenerator,
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Coroutine,
-    Generator,
-    Iterable,
-    Mapping,
-    Sequence,
-)
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from datetime import datetime
+from enum import Enum, auto
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
-
-import structlog
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, cast, overload
 
 from actorkit import logs
 from actorkit._compat.cluster import ClusterEvent, ClusterNode, EventStream, EventStreams
 from actorkit._compat.singletons import INSTEAD_OF_SINGLETONS, SINGLETON_ID, start_singleton, started_handler
-from actorkit._compat.system import Message, ask, systems
+from actorkit._compat.system import Message, ask
 from actorkit._util.clock import Clock, Randomness, SystemClock, SystemRandomness
 from actorkit._util.deprecation import RemovedAttribute, deprecated, warn_deprecated
 from actorkit._util.forks import this_process
-from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.loops import check_loop
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.actor.runtime import ActorRuntime
-from actorkit.built_in import BUILT_IN_TYPES
 from actorkit.call_context import detached
 from actorkit.cluster.member import Member
-from actorkit.clustering import Clustering
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed
 from actorkit.ids import NodeId, PersistenceId
-from actorkit.journal.protocols import Append, Appended, InboxStore, ShardStatus, Store
-from actorkit.journal.standby import StandbyStore, StandbyWatch
-from actorkit.journal.urls import journal_from_url
-from actorkit.journal.writer import GroupCommit
-from actorkit.operations.activity import ActivityRecorder
-from actorkit.operations.draining import drained
-from actorkit.operations.guard import Access, checked_access
-from actorkit.operations.port import Handler, OperationsPort
-from actorkit.outbox.inbox import Inbox
-from actorkit.outbox.relay import Relay
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
-from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.history import Past, read_past
-from actorkit.persistence.known_schemas import KnownSchemas, read_forms
 from actorkit.persistence.published import Published
-from actorkit.persistence.services import Counters, EntityServices
-from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.state import State
-from actorkit.readmodel.read_model import ReadModel
+from actorkit.process import exit_process
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.sharding.event_envelope import EventEnvelope
-from actorkit.sharding.following import Following
-from actorkit.sharding.region import Region, declared_types
-from actorkit.sharding.shard import Shard
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.listing import RunListing
-from actorkit.workflow.retention import Retention
 
 if TYPE_CHECKING:
+    from actorkit.assembly import NodeParts
+    from actorkit.clustering import Clustering
+    from actorkit.journal.writer import GroupCommit
+    from actorkit.operations.activity import ActivityRecorder
+    from actorkit.operations.guard import Handler
+    from actorkit.outbox.relay import Relay
+    from actorkit.persistence.known_schemas import KnownSchemas
+    from actorkit.persistence.snapshot_writer import SnapshotWriter
+    from actorkit.readmodel.read_model import ReadModel
     from actorkit.schedules.cron import SchedulePlan
     from actorkit.schedules.declared import Declarations
+    from actorkit.sharding.following import Following
+    from actorkit.sharding.region import Region
+    from actorkit.workflow.host import RunHost
+    from actorkit.workflow.listing import RunListing
+    from actorkit.workflow.retention import Retention
 
-__all__ = ["ActorSystem", "run"]
+__all__ = ["ActorSystem"]
 
 A = TypeVar("A", bound="PersistentActor[Any, Any]")
 E = TypeVar("E", bound=Event)
@@ -91,28 +75,27 @@ R = TypeVar("R")
 S = TypeVar("S", bound=State)
 T = TypeVar("T")
 
-_log = structlog.get_logger("actorkit.node")
-_EXIT_STATUS_AFTER_FAILED_SYNC = 70
-_NOT_STARTED = "it has not been started"
-_FORKED = (
+_FORKED: Final = (
     "This ActorSystem was started before the process forked, so only the parent can use it. Start it after the fork, "
     "for example in the application's lifespan."
 )
-_NEWER_SHOWN = 20
-_NEWER = (
-    "A newer program has stored events that this one cannot read. Entities with such events are unavailable on this "
-    "node until it is upgraded."
-)
 
 
-def exit_process(error: JournalFailed) -> None:
-    """Ends the process at once: after a failed sync, nothing that it knows about the store can be trusted.
+class _State(Enum):
+    """The life cycle of an ``ActorSystem``. A failed start leaves the state unchanged."""
 
-    Nothing is flushed or released on the way out, since that would be done with what may not be true.
-    """
-    _log.critical("node.journal_failed", why=str(error), action="The process exits now. Restart it.")
-    logs.drain()
-    os._exit(_EXIT_STATUS_AFTER_FAILED_SYNC)
+    NEW = auto()
+    RUNNING = auto()
+    STOPPING = auto()
+    STOPPED = auto()
+
+
+_NOT_READY: Final = {
+    _State.NEW: "it has not been started",
+    _State.STOPPING: "it is stopping",
+    _State.STOPPED: "it has stopped",
+}
+"""The reason that ``ActorSystem.ready`` gives in each state other than ``RUNNING``."""
 
 
 def _declarations(schedules: Mapping[str, SchedulePlan]) -> Declarations:
@@ -121,13 +104,8 @@ def _declarations(schedules: Mapping[str, SchedulePlan]) -> Declarations:
     return Declarations(schedules)
 
 
-def _label_text(value: object) -> str:
-    """Other nodes cannot decode a member whose label is a number, so they would never see it."""
-    return value if isinstance(value, str) else str(value)
-
-
 def _identity(name: str | None, incarnation: bytes) -> NodeId:
-    # Of two living nodes of one name only one may own anything, and a machine may have several without a name.
+    # The default name has a suffix: a host may run several nodes, and of two with one name only one may own shards.
     return NodeId(name or f"{socket.gethostname()}-{incarnation.hex()[:4]}", incarnation.hex())
 
 
@@ -210,6 +188,12 @@ class ActorSystem:
         cluster: ClusterNode | None = None,
         on_downed: Callable[[str], None] | None = None,
     ) -> None:
+        from actorkit.assembly import NodeOptions
+        from actorkit.journal.standby import StandbyWatch
+        from actorkit.journal.urls import journal_from_url
+        from actorkit.operations.guard import checked_access
+        from actorkit.persistence.services import Counters
+
         if cluster is not None:
             advice = "nodes find each other through the journal; pass listen=, advertise=, tls=, labels= and owns="
             warn_deprecated("ActorSystem(cluster=...)", since="0.2.0", advice=advice)
@@ -222,53 +206,58 @@ class ActorSystem:
             warn_deprecated("ActorSystem(singletons=...)", since="0.2.0", advice=INSTEAD_OF_SINGLETONS)
             for cls in singletons:
                 started_handler(cls)
-        systems.add(self)
-        self._singletons = tuple(dict.fromkeys(singletons))
-        self._event_streams: EventStreams | None = None
-        self._clock = clock or SystemClock()
-        self._randomness = randomness or SystemRandomness()
+        clock, randomness = clock or SystemClock(), randomness or SystemRandomness()
         self.store: Store = journal_from_url(journal) if isinstance(journal, str) else journal
-        self._wanted_shards = shards
-        self._entities = tuple(dict.fromkeys((*entities, *singletons)))
         self.settings = settings
-        self._overrides = overrides_by_dependency(dependencies)
-        self._schedules = None if schedules is None else _declarations(schedules)
-        self._owns = owns and not client
-        self._client = client
-        self._listen = listen
-        self._advertise = advertise
-        self._tls = tls
-        self._labels = {} if labels is None else labels
-        self._operations = os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations
-        self._access: Access = checked_access(
-            operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local"
-        )
         self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):
             raise ConfigurationError(
                 f"console= or ACTORKIT_CONSOLE is {self._console!r}. Use 'on', 'read-only' or 'off'."
             )
+        self._options = NodeOptions(
+            shards=shards,
+            entities=tuple(dict.fromkeys((*entities, *singletons))),
+            overrides=overrides_by_dependency(dependencies),
+            schedules=None if schedules is None else _declarations(schedules),
+            owns=owns and not client,
+            client=client,
+            listen=listen,
+            advertise=advertise,
+            tls=tls,
+            labels={} if labels is None else labels,
+            operations=os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations,
+            operations_access=checked_access(
+                operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local"
+            ),
+            make_console=None if self._console == "off" else self._make_console,
+            clock=clock,
+            randomness=randomness,
+            transport=transport,
+            fatal=self._fail,
+        )
+        self.node = _identity(name, randomness.token(8))
+        self.counters = Counters()
+        self.standby = StandbyWatch()
+        """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
         self.console_url = ""
         """The address of this node's web console once it has started; empty if it serves none."""
         self.projection_engines: list[Any] = []
         """The SQLAlchemy engines of the `Projections` that are open on this node. For advanced use."""
-        self._transport = transport
-        self._on_fatal = on_fatal
         self._name = name
+        self._on_fatal = on_fatal
         self._process = this_process()
-        self.node = _identity(name, self._randomness.token(8))
-        self.counters = Counters()
-        self.standby = StandbyWatch()
-        """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
-        self._read_only = isinstance(self.store, StandbyStore) and self.store.read_only
-        self._forms = KnownSchemas()
-        self._stage = _NOT_STARTED
+        self._read_only = parts_of(self.store).read_only
+        self._state = _State.NEW
         self._leaving = False
         self._has_served = False
         """True once this node has served its share of the shards."""
-        self._open = AsyncExitStack()
-        """The resources that are to be closed, in the opposite order of opening."""
         self._failed: JournalFailed | None = None
+        self._opened = AsyncExitStack()
+        """The cleanup of the running parts, which ``stop`` runs in the reverse order of their start."""
+        self._singletons = tuple(dict.fromkeys(singletons))
+        self._event_streams: EventStreams | None = None
+
+        # The remaining attributes exist once the system has been started.
         self.loop: asyncio.AbstractEventLoop
         """The event loop on which the system was started. To call from another thread, use
         `asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop)`.
@@ -281,23 +270,24 @@ class ActorSystem:
         self.snapshots: SnapshotWriter
         self.read_model: ReadModel
         self.relay: Relay
-        self._inbox: Inbox | None = None
+        """Delivers the messages and reminders in the outbox. For advanced use."""
         self.runner: RunHost
         """Executes workflow runs on this node. For advanced use."""
         self.retention: Retention
-        """Removes the runs that `keep=` lets go. For advanced use.
+        """Removes finished runs once their `keep=` period has passed. For advanced use.
 
         `await system.retention.sweep()` does so at once, in the shards that this node serves. Just after the start it
         serves none, so first await `system.served()`.
         """
         self._following: Following
+        self._schemas: KnownSchemas
         self.clustering: Clustering
         """This node's membership and connections. For advanced use."""
 
     # ----------------------------------------------------------------------------------------------------- life cycle
 
     async def start(self) -> None:
-        """Opens the journal and starts accepting calls. `async with` calls this for you.
+        """Open the journal and start accepting calls. `async with` calls this for you.
 
         If the start fails, everything is closed again. A stopped system can be started again, as a new incarnation of
         the node. If structlog is not configured yet, this sends its output to stderr, without the values of local
@@ -308,208 +298,70 @@ class ActorSystem:
             EventMismatch: The classes of this program are incompatible with the stored events.
             ConfigurationError: The system is already running, or cannot listen on its address.
         """
+        import structlog
+
+        from actorkit.assembly import assemble, open_store
+
         if not structlog.is_configured():
             logs.configure()
         self._check_not_forked()
-        if not self._stage:
+        if self._state is _State.RUNNING:
             raise ConfigurationError(
                 "This ActorSystem has already been started. Call stop() before you start it again."
             )
         self.loop = asyncio.get_running_loop()
         self.started_s = self.loop.time()
         if self._process is not this_process():
-            # Made before a fork. The siblings have the same identity, and perhaps the same seed.
+            # The system was created before a fork. Its siblings have the same identity, and perhaps the same seed.
             self._process, self.node = this_process(), _identity(self._name, os.urandom(8))
-        elif self._stage != _NOT_STARTED:
-            # Nobody may take it for the one that has left.
-            self.node = NodeId(self.node.name, self._randomness.token(8).hex())
+        elif self._state is not _State.NEW:
+            # A new incarnation, so that no peer mistakes this node for the one that has left.
+            self.node = NodeId(self.node.name, self._options.randomness.token(8).hex())
         self._leaving = self._has_served = False
         async with AsyncExitStack() as opened:
             with detached():
-                await self._start(opened)
-            self._open = opened.pop_all()
+                self._schemas = await open_store(self.store, self._options, opened)
+                if not self._read_only:
+                    self._use(await assemble(self, self.settings, self._options, self._schemas, opened))
+            self._opened, self._state = opened.pop_all(), _State.RUNNING
         for cls in self._singletons:
             start_singleton(self.region, cls)
 
-    async def _start(self, opened: AsyncExitStack) -> None:
-        forms = self._forms = await self._open_store(opened)
-        if self._read_only:
-            self._stage = ""
-            return
-        if not self._client:
-            await self.standby.start(self.store)
-            opened.push_async_callback(self.standby.close)
-        features = JournalFeatures(self.store, self.loop.time)
-        await features.load()
-        persistence = self.settings.persistence
-        self.read_model = ReadModel(
-            self.store,
-            page_events=persistence.recovery_page_events,
-            settings=self.settings.readmodel,
-            clock=self._clock,
-            randomness=self._randomness,
-            fatal=self._fail,
-        )
-        clustering = self.clustering = Clustering(
-            node=self.node,
-            store=self.store,
-            settings=self.settings,
-            clock=self._clock,
-            randomness=self._randomness,
-            listen=self._listen,
-            advertise=self._advertise,
-            tls=self._tls,
-            transport=self._transport,
-        )
-        labels, port = {_label_text(name): _label_text(value) for name, value in self._labels.items()}, None
-        if self._schedules is not None:
-            labels = {**labels, **self._schedules.labels}
-        if self._operations:
-            port = OperationsPort(self, None if self._console == "off" else self._make_console, self._access)
-            opened.push_async_callback(port.close)
-            with _listening(self._operations, "operations"):
-                labels = {**labels, "operations": await port.open(self._operations)}
-            if self._console != "off":
-                self.console_url = f"http://{labels['operations']}/console"
-        with _listening(clustering.remoting.listens, "other nodes"):
-            await clustering.listen(owns=self._owns, client=self._client, labels=labels, fatal=self._fail)
-        opened.push_async_callback(clustering.remoting.stop)
-        self.runtime = ActorRuntime(
-            clock=self._clock, randomness=self._randomness, settings=self.settings.actors, name=self.node.name
-        )
-        opened.push_async_callback(self.runtime.shutdown, self.settings.sharding.drain_timeout_s)
-        self.writer = GroupCommit(self.store, settings=self.settings.writer)
-        opened.push_async_callback(self.writer.close)
-        self.snapshots = SnapshotWriter(
-            self.store,
-            keep=persistence.snapshots_keep,
-            waiting_max=persistence.snapshots_max_waiting,
-            fatal=self._fail,
-        )
-        opened.push_async_callback(self.snapshots.close)
-        services = self._start_region(forms, features)
-        for cls in self._entities:
-            self.region.register(cls)
-        for cls in () if self._client else self._published():
-            self.read_model.add(self.region.register(cls))
-        clustering.start(self.region, self.read_model)
-        opened.push_async_callback(self._stop_region)
-        self._following = Following(self.region, self.store, clustering.remoting, self.settings.sharding)
-        self.writer.on_landed = self._following.stored
-        opened.push_async_callback(self._following.close)
-        self.relay.start()
-        opened.callback(self.relay.close)
-        self.runner.start()
-        opened.push_async_callback(self.runner.close)
-        # Shards without running steps move while the runner waits for the others.
-        opened.callback(clustering.cluster.leave)
-        self._start_retention(services)
-        opened.push_async_callback(self.retention.close)
-        self._start_inbox()
-        if self._schedules is not None:
-            self.region.begin_task(self._schedules.apply(clustering.cluster, self.get), "actorkit.schedules")
-        self._stage = ""
-        if port is not None:
-            port.node_started()
+    def _use(self, parts: NodeParts) -> None:
+        """Take over the parts of a new incarnation, and start the work that calls back into this object."""
+        self.clustering = parts.clustering
+        self.runtime = parts.runtime
+        self.read_model = parts.read_model
+        self.writer = parts.writer
+        self.snapshots = parts.snapshots
+        self.region = parts.region
+        self.relay = parts.relay
+        self.runner = parts.runner
+        self.retention = parts.retention
+        self.console_url = parts.console_url
+        self._following = parts.following
+        if (schedules := self._options.schedules) is not None:
+            self.region.begin_task(schedules.apply(self.clustering.cluster, self.get), "actorkit.schedules")
+        if parts.port is not None:
+            parts.port.node_started()
 
     def _make_console(self, activity: ActivityRecorder) -> Handler:
         from actorkit.console.embedded import console_of
 
         return console_of(self, activity, read_only=self._console == "read-only").handle
 
-    def _types_at_start(self) -> list[EntityType]:
-        """The entity types whose published values and workflow versions are shared from the start."""
-        return [declared for declared in declared_types(self._entities).values() if declared is not None]
-
-    def _published(self) -> list[type[Any]]:
-        return [declared.cls for declared in self._types_at_start() if declared.published]
-
-    def _start_region(self, forms: KnownSchemas, features: JournalFeatures) -> EntityServices:
-        region = self.region = Region(
-            self.node,
-            self.clustering.cluster,
-            self.clustering.remoting,
-            store=self.store,
-            writer=self.writer,
-            snapshots=self.snapshots,
-            views=self.read_model,
-            schemas=forms,
-            features=features,
-            counters=self.counters,
-            clock=self._clock,
-            randomness=self._randomness,
-            settings=self.settings.sharding,
-            persistence=self.settings.persistence,
-            built_in=BUILT_IN_TYPES,
-            fatal=self._fail,
-            system=self,
-        )
-        self.relay = Relay(region, self.store, self.writer, clock=self._clock, settings=self.settings.sharding)
-        region.subscribe(served=self.relay.served, committed=self._decided, check_channel=self.relay.check_channel)
-        self.runner = RunHost(
-            region,
-            self.clustering.cluster,
-            self.clustering.remoting,
-            self._types_at_start(),
-            settings=self.settings.workflows,
-            overrides=self._overrides,
-        )
-        region.subscribe(served=self._served)
-        region.start()
-        return region.services
-
-    def _start_retention(self, services: EntityServices) -> None:
-        """Sweeps the types with ``keep`` that the journal has, and the others from their first use on."""
-        self.retention = Retention(self.region, services)
-        self.region.subscribe(registered=self.retention.add)
-        for name, declared in declared_types(self._entities).items():
-            if declared is not None and (services.schemas.has_events(name) or declared.cls in self._entities):
-                self.retention.add(declared)
-
-    def _served(self, shard: Shard) -> None:
-        """Have the inbox look for work in a shard that is now served here."""
-        if self._inbox is not None:
-            self._inbox.look()
-
-    def _decided(self, append: Append, result: Appended) -> None:
-        """Passes a stored append on to the relay, if it has messages or reminders."""
-        if append.sends or append.reminders:
-            self.relay.decided(append, result)
-
-    def _start_inbox(self) -> None:
-        """Takes in what other programs post, where the store lets them."""
-        if isinstance(self.store, InboxStore) and not self._client:
-            self._inbox = Inbox(self.region, self.store, self.relay, clock=self._clock, settings=self.settings.sharding)
-            self._inbox.start()
-
-    async def _open_store(self, opened: AsyncExitStack) -> KnownSchemas:
-        """Opens the store, and checks the classes of this program against the events in it."""
-        await self.store.open(self._wanted_shards)
-        opened.push_async_callback(self.store.close)
-        declared, owns = declared_types(self._entities), self._owns and not self._read_only
-        forms, newer = await read_forms(self.store, declared, owns=owns, read_only=self._read_only)
-        if newer:
-            _log.warning("node.newer_events", problems=newer[:_NEWER_SHOWN], count=len(newer), hint=_NEWER)
-        return forms
-
-    async def _stop_region(self) -> None:
-        await self.clustering.leave()
-        await self.region.stop()
-        await self.read_model.stop()
-        await self.clustering.cluster.stop()
-
     async def stop(self) -> None:
-        """Stops the node. `async with` calls this for you.
+        """Stop the node. `async with` calls this for you.
 
-        Waits up to `WorkflowSettings.stop_timeout_s` for running steps and stores their results. Then waits up to
-        `ShardingSettings.drain_timeout_s` for calls in progress, releases the shards and closes the journal.
+        It waits up to `WorkflowSettings.stop_timeout_s` for running steps and stores their results. Then it waits up
+        to `ShardingSettings.drain_timeout_s` for calls in progress, hands off the shards and closes the journal.
         """
-        if self._stage:
+        if self._state is not _State.RUNNING:
             return
         self._check_here(reads=True)
-        self._stage = "it is stopping"
-        await self._open.aclose()
-        self._stage = "it has stopped"
+        self._state = _State.STOPPING
+        await self._opened.aclose()
+        self._state = _State.STOPPED
         if self._event_streams is not None:
             self._event_streams.end()
             self._event_streams = None
@@ -524,13 +376,13 @@ class ActorSystem:
         await self.stop()
 
     async def served(self) -> None:
-        """Waits until this node is a cluster member and serves its share of the shards. Calls work before that too."""
+        """Wait until this node is a cluster member and serves its share of the shards. Calls work before that too."""
         self._check_here()
         await self.clustering.cluster.joined()
         await self.region.leases.served()
 
     async def leave(self, *, after_s: float = 0.0) -> None:
-        """Hands off all shards to the other nodes, in preparation for `stop`.
+        """Hand off all shards to the other nodes, in preparation for `stop`.
 
         The node stops being `ready` at once, and keeps forwarding calls. This method returns when the node owns no
         shards or no other node can take them. Running steps get `WorkflowSettings.stop_timeout_s` to finish, and the
@@ -555,7 +407,7 @@ class ActorSystem:
         return self.clustering.cluster.members
 
     def follow_members(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Follows the cluster's membership until the system stops.
+        """Follow the cluster's membership until the system stops.
 
         Yields:
             The current members, and then the members after each change. A slow reader skips to the newest value.
@@ -574,8 +426,8 @@ class ActorSystem:
         """
         if self._failed is not None:
             return f"the journal has failed: {self._failed}"
-        if self._stage:
-            return self._stage
+        if self._state is not _State.RUNNING:
+            return _NOT_READY[self._state]
         if self._process is not this_process():
             return _FORKED
         if self._leaving:
@@ -617,7 +469,7 @@ class ActorSystem:
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to an entity or a workflow run. This does no I/O.
+        """Return a reference to an entity or a workflow run. This does no I/O.
 
         An entity does not have to be created: the first call to an id activates it.
 
@@ -646,7 +498,7 @@ class ActorSystem:
         step: str | None = None,
         started_before: datetime | None = None,
     ) -> RunListing:
-        """Lists the runs of a workflow: `async for run in system.runs(order, phase="waiting")`.
+        """List the runs of a workflow: `async for run in system.runs(order, phase="waiting")`.
 
         The listing reads the journal and activates no run.
 
@@ -663,6 +515,8 @@ class ActorSystem:
             TypeError: `workflow` is not a workflow.
             ValueError: A phase is unknown.
         """
+        from actorkit.workflow.listing import RunListing
+
         self._check_here()
         if not isinstance(workflow, Workflow):
             raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
@@ -676,7 +530,7 @@ class ActorSystem:
         version: int | None = None,
         time_us: int | None = None,
     ) -> Past[S]:
-        """Returns a past state of an entity. This reads the journal and does not affect the live entity.
+        """Return a past state of an entity. This reads the journal and does not affect the live entity.
 
         Args:
             cls: The entity class.
@@ -699,7 +553,7 @@ class ActorSystem:
             )
         self._check_here(reads=True)
         if self._read_only:
-            self._forms.admit(entity_type := entity_type_of(cls))
+            self._schemas.admit(entity_type := entity_type_of(cls))
         else:
             entity_type = self._registered(cls)
         past, _ = await read_past(
@@ -715,7 +569,7 @@ class ActorSystem:
     def events(
         self, cls: type[PersistentActor[Any, E]], id: str, *, after: int = 0
     ) -> AsyncGenerator[EventEnvelope[E], None]:
-        """Follows one entity: yields its stored events, then each new one as soon as it is committed.
+        """Follow one entity: yield its stored events, then each new one as soon as it is committed.
 
         It works on any node, does not activate the entity, and continues through fail-overs and outages of the
         journal. The iteration ends when this system stops.
@@ -737,7 +591,7 @@ class ActorSystem:
         return self._following.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
     def view(self, published: Published[Any, R]) -> View[R]:
-        """Returns the read model of a published method: `system.view(Pool.availability)`.
+        """Return the read model of a published method: `system.view(Pool.availability)`.
 
         The view can be used at once. It is complete when the system is `ready`.
 
@@ -758,7 +612,7 @@ class ActorSystem:
             raise DeclarationError(
                 f"{published.name} is not a method of a PersistentActor. Use @published only in an entity class."
             )
-        if self._client:
+        if self._options.client:
             raise ConfigurationError(
                 "A client keeps no read model. Use Client(url, read_model=True) or ActorSystem(url, owns=False)."
             )
@@ -766,33 +620,38 @@ class ActorSystem:
         return self.read_model.view(entity_type, published)
 
     async def shards(self) -> list[ShardStatus]:
-        """Returns the owner of each shard, its epoch, and the position of its newest record."""
+        """Return the owner of each shard, its epoch, and the position of its newest record."""
         self._check_here(reads=True)
         return await self.store.status()
 
     def _check_here(self, *, reads: bool = False) -> None:
-        """Raises ``ConfigurationError`` before the start, and ``RuntimeError`` on another event loop than its own."""
+        """Check as ``_check_started`` does, and raise ``RuntimeError`` if the caller is on another event loop."""
         self._check_started(reads=reads)
         check_loop(self.loop, "this ActorSystem")
 
     def _check_not_forked(self) -> None:
-        if not self._stage and self._process is not this_process():
+        if self._state is _State.RUNNING and self._process is not this_process():
             raise ConfigurationError(_FORKED)
 
     def _check_started(self, *, reads: bool = False) -> None:
-        """``reads``: the caller only reads the journal, which a read-only system allows."""
+        """Raise ``ConfigurationError`` if the system was never started, or was started before a fork.
+
+        A read-only system raises it too, unless ``reads`` says that the caller only reads the journal.
+        """
         self._check_not_forked()
         if self._read_only and not reads:
             raise ConfigurationError(
                 "This ActorSystem has read_only=true in its journal URL, so it offers only state_at() and shards(). "
                 "Use the primary's URL for everything else."
             )
-        if self._stage == _NOT_STARTED:
+        if self._state is _State.NEW:
             raise ConfigurationError("This ActorSystem has not been started. Use it in `async with`, or await start().")
 
     def entity_type(self, name: str) -> EntityType | None:
-        """Returns the declaration of the entity type with this `name`, or `None` if it is unknown. For advanced use."""
-        return declared_types(self._entities).get(name)
+        """Return the declaration of the entity type with this `name`, or `None` if it is unknown. For advanced use."""
+        from actorkit.sharding.region import declared_types
+
+        return declared_types(self._options.entities).get(name)
 
     def _registered(self, cls: type[Any]) -> EntityType:
         self._check_started()
@@ -803,7 +662,7 @@ class ActorSystem:
     def spawn(
         self, factory: Callable[[], Actor[M]], name: str | None = None, *, mailbox: int | None = None
     ) -> ActorRef[M]:
-        """Starts a top-level plain actor. It has no journal, is not sharded, and ends with the process.
+        """Start a top-level plain actor. It has no journal, is not sharded, and ends with the process.
 
         Args:
             factory: Creates the actor, at the start and at each restart. An `Actor` subclass without arguments will do.
@@ -835,7 +694,7 @@ class ActorSystem:
             """Without ``cluster=`` or ``listen=``, the stream ends at once."""
             self._check_started()
             stream = EventStream(self.settings.cluster.events_max, lambda: self.members)
-            if self._listen and self._stage != "it has stopped":
+            if self._options.listen and self._state is not _State.STOPPED:
                 self._event_streams = self._event_streams or EventStreams(self.clustering.cluster)
                 self._event_streams.add(stream)
             else:
@@ -854,65 +713,3 @@ class ActorSystem:
         def ask(self, message: Message) -> Awaitable[Any]:
             self._check_started()
             return ask(self.region, message)
-
-
-@contextmanager
-def _listening(address: str, purpose: str) -> Generator[None]:
-    """Raises an ``OSError`` as a ``ConfigurationError`` that names the address."""
-    try:
-        yield
-    except OSError as error:
-        why = os.strerror(error.errno) if error.errno else str(error)
-        raise ConfigurationError(
-            f"Cannot listen on {address} for {purpose}: {why}. Choose another address or port."
-        ) from error
-
-
-def run(main: Coroutine[Any, Any, R]) -> R:
-    """Runs a coroutine like `asyncio.run`, with the signal handling and tuning that a server needs.
-
-    SIGTERM or Ctrl-C cancels `main`, so an `async with ActorSystem(...)` block exits and hands off its shards. The
-    process then exits without a traceback, with status 128 plus the signal number, or 0 after `actorkit drain`. A
-    second signal ends the process at once.
-
-    The loop is uvloop where that is available. While `main` runs, the garbage collector is tuned with `tune_gc`.
-
-    Args:
-        main: The program's main coroutine.
-
-    Returns:
-        The result of `main`.
-    """
-    with tune_gc(), asyncio.Runner(loop_factory=_loop_factory()) as runner:
-        return runner.run(_until_signal(main))
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
-
-
-async def _until_signal(main: Coroutine[Any, Any, R]) -> R:
-    loop = asyncio.get_running_loop()
-    task = loop.create_task(main)
-    received: list[int] = []
-
-    def on_signal(number: int) -> None:
-        if received:
-            os._exit(128 + number)
-        received.append(number)
-        task.cancel()
-
-    for number in (signal.SIGINT, signal.SIGTERM):
-        # Not on Windows, nor in another thread than the first: there it is as with ``asyncio.run``.
-        with suppress(NotImplementedError, RuntimeError, ValueError):
-            loop.add_signal_handler(number, on_signal, number)
-    try:
-        return await task
-    except asyncio.CancelledError:
-        if received:
-            raise SystemExit(0 if drained.is_set() else 128 + received[0]) from None
-        raise

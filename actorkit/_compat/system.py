@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet
 
 import msgspec
 
@@ -58,13 +57,3 @@ def _decode_array(handler: Handler, arguments: bytes) -> tuple[Any, ...]:
     if len(values) > len(names):
         raise TypeError(f"{signature.where} takes at most {len(names)} arguments, not {len(values)}.")
     return signature.decode(msgspec.msgpack.encode(dict(zip(names, values, strict=False))))
-
-
-systems: WeakSet[Any] = WeakSet()
-
-
-def system_of(entity: Any) -> Any:
-    for system in list(systems) if hasattr(entity, "services") else ():
-        if system.counters is entity.services.counters:
-            return system
-    raise RuntimeError("context.system in a given(...) test is no longer supported")

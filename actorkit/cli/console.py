@@ -20,8 +20,8 @@ from actorkit.cli.modules import import_entity_class
 from actorkit.cli.node import import_modules
 from actorkit.cli.opened import journal_option, with_journal
 from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
-from actorkit.journal.standby import StandbyStore
 from actorkit.node import ActorSystem
 from actorkit.operations.guard import CONSOLE, Access, Guard
 from actorkit.operations.members import living_members
@@ -93,7 +93,7 @@ def console(
             engines = [_engine(url) for url in databases]
             for engine in engines:
                 opened.push_async_callback(engine.dispose)
-            is_standby = isinstance(store, StandbyStore) and store.read_only
+            is_standby = parts_of(store).read_only
             host = Host(
                 name=redact(journal),
                 store=store,

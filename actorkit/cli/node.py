@@ -20,7 +20,8 @@ from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option
-from actorkit.node import ActorSystem, run
+from actorkit.node import ActorSystem
+from actorkit.process import run
 from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.entity import RunEntity

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.parts import parts_of
 from actorkit.node import ActorSystem
 
 __all__ = ["Session", "Sessions"]
@@ -156,9 +156,7 @@ class Sessions:
 
     def _start(self, user: object) -> None:
         system = self._make()
-        if isinstance(system.store, SqliteJournal) and any(
-            isinstance(each.system.store, SqliteJournal) for each in _inherited
-        ):
+        if _is_on_sqlite(system) and any(_is_on_sqlite(each.system) for each in _inherited):
             raise ConfigurationError(
                 "This process was forked while another thread used a Client on SQLite, and SQLite is not safe "
                 "after that. Fork while no call is in progress, use the spawn start method, or use PostgreSQL."
@@ -215,11 +213,18 @@ def _after_fork(*, in_child: bool) -> None:
     _all_lock.release()
 
 
+def _is_on_sqlite(system: ActorSystem) -> bool:
+    return parts_of(system.store).local_file is not None
+
+
 def _close_all() -> None:
     for sessions in list(_all):
         sessions.close()
 
 
+# Load the runtime first: its exit and fork handlers must be registered before these, and a fork must not happen while
+# another thread is importing it.
+importlib.import_module("actorkit.assembly")
 atexit.register(_close_all)
 # Its fork handler takes a lock that stopping needs. Ours is registered after it, and so runs before it.
 importlib.import_module("concurrent.futures.thread")

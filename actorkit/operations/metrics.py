@@ -16,6 +16,7 @@ from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.standby import StandbyState, StandbyWatch
 from actorkit.journal.writer import GroupCommit
@@ -122,7 +123,7 @@ class NodeMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yields the node's current metrics."""
         node = self._node
-        if not hasattr(node, "retention"):  # the last part to start
+        if not hasattr(node, "retention"):  # not started, or read-only
             return
         if self._attention is None or self._attention.region is not node.region:
             self._attention = Attention(node.loop, node.region, node.store, node.runner.services.clock)
@@ -167,7 +168,7 @@ def _counters(prefix: str, source: object, names: Mapping[str, tuple[str, str]])
 
 
 def _of_the_node(node: Measured) -> Iterator[Metric]:
-    archive = getattr(node.store, "archive", None)
+    archive = parts_of(node.store).archive
     retention = "Workflows and built-in entity types whose retention fails on this node."
     yield _gauge("uptime_seconds", "Time since this node started, in seconds.", node.loop.time() - node.started_s)
     yield _gauge("ready", "1 while the readiness check succeeds; otherwise 0.", node.ready is None)

@@ -22,7 +22,6 @@ from actorkit.errors import ConfigurationError, EventError
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import ActivityRecorder
-from actorkit.operations.draining import end_process
 from actorkit.operations.exposition import collected, rendered
 from actorkit.operations.guard import CONSOLE, LIVE, READY, Access, Guard, Handler, bracketed
 from actorkit.operations.history import history_page
@@ -31,6 +30,7 @@ from actorkit.operations.metrics import Measured, NodeMetrics
 from actorkit.operations.turns import Turns
 from actorkit.persistence.declaration import EntityType
 from actorkit.problems import Problem
+from actorkit.process import end_process
 from actorkit.remoting.security import host_and_port
 
 __all__ = ["Handler", "Operated", "OperationsPort", "listen_on"]

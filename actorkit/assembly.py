@@ -1,0 +1,306 @@
+"""The composition root: builds the parts of a node, connects them, and starts them. Start reading at ``assemble``.
+
+Each part is built whole, from parts that already exist. Where a lower part must notify a higher one, the higher one
+subscribes once it is built. Each part registers its cleanup on an ``AsyncExitStack``, so a node stops in the reverse
+order of its start, and a failed start closes exactly the parts that it had opened.
+
+``import actorkit`` does not load this module. The first ``ActorSystem`` does, and with it the whole runtime, including
+aiohttp, pycrdt and prometheus_client. A running node therefore never stalls its event loop to import one of those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import structlog
+
+from actorkit._util.clock import Clock, Randomness
+from actorkit.actor.runtime import ActorRuntime
+from actorkit.built_in import BUILT_IN_TYPES
+from actorkit.cluster.cluster import Cluster
+from actorkit.clustering import Clustering, remoting_for
+from actorkit.config import SystemSettings
+from actorkit.errors import ConfigurationError, JournalFailed
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import Append, Appended
+from actorkit.journal.writer import GroupCommit
+from actorkit.operations.activity import ActivityRecorder
+from actorkit.operations.guard import Access, Handler
+from actorkit.operations.port import Operated, OperationsPort
+from actorkit.outbox.inbox import Inbox
+from actorkit.outbox.relay import Relay
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.features import JournalFeatures
+from actorkit.persistence.known_schemas import KnownSchemas, check_schemas
+from actorkit.persistence.snapshot_writer import SnapshotWriter
+from actorkit.readmodel.read_model import ReadModel
+from actorkit.remoting.tls import TlsContexts
+from actorkit.remoting.transport import Transport
+from actorkit.sharding.following import Following
+from actorkit.sharding.region import Region, declared_types
+from actorkit.workflow.dependencies import Dependency
+from actorkit.workflow.host import RunHost
+from actorkit.workflow.retention import Retention
+
+if TYPE_CHECKING:
+    from actorkit.schedules.declared import Declarations
+
+__all__ = ["NodeOptions", "NodeParts", "assemble", "open_store"]
+
+_log = structlog.get_logger("actorkit.node")
+_NEWER_SHOWN = 20
+_NEWER = (
+    "A newer program has stored events that this one cannot read. Entities with such events are unavailable on this "
+    "node until it is upgraded."
+)
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class NodeOptions:
+    """The checked arguments of ``ActorSystem``, with their defaults filled in. Its docstring describes them."""
+
+    shards: int | None
+    entities: Sequence[type[Any]]
+    overrides: dict[Dependency[Any], object]
+    schedules: Declarations | None
+    owns: bool
+    client: bool
+    listen: str | None
+    advertise: str | None
+    tls: TlsContexts | None
+    labels: Mapping[str, object]
+    operations: str
+    operations_access: Access
+    make_console: Callable[[ActivityRecorder], Handler] | None
+    """Creates the web console at its first request, or is ``None`` if the console is off."""
+    clock: Clock
+    randomness: Randomness
+    transport: Transport | None
+    fatal: Callable[[JournalFailed], None]
+    """Called when the journal has failed in a way that the node must not survive."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class NodeParts:
+    """The running parts of one incarnation of a node."""
+
+    clustering: Clustering
+    runtime: ActorRuntime
+    read_model: ReadModel
+    writer: GroupCommit
+    snapshots: SnapshotWriter
+    region: Region
+    relay: Relay
+    runner: RunHost
+    following: Following
+    retention: Retention
+    port: OperationsPort | None
+    console_url: str
+
+
+async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack) -> KnownSchemas:
+    """Open the store, check this program's classes against the stored event schemas, and return those schemas."""
+    await store.open(options.shards)
+    opened.push_async_callback(store.close)
+    declared, read_only = declared_types(options.entities), parts_of(store).read_only
+    owns = options.owns and not read_only
+    schemas, newer = await check_schemas(store, declared, built_in=BUILT_IN_TYPES, owns=owns, read_only=read_only)
+    if newer:
+        _log.warning("node.newer_events", problems=newer[:_NEWER_SHOWN], count=len(newer), hint=_NEWER)
+    return schemas
+
+
+async def assemble(
+    system: Operated, settings: SystemSettings, options: NodeOptions, schemas: KnownSchemas, opened: AsyncExitStack
+) -> NodeParts:
+    """Build and start the parts of a node whose store is open, and push their cleanup onto ``opened``."""
+    store, clock, randomness, fatal = system.store, options.clock, options.randomness, options.fatal
+
+    # 1. Read the state of the journal.
+    if not options.client:
+        await system.standby.start(store)
+        opened.push_async_callback(system.standby.close)
+    features = JournalFeatures(store, asyncio.get_running_loop().time)
+    await features.load()
+
+    # 2. Listen. The node's membership record must have the addresses that were actually bound.
+    remoting = remoting_for(
+        system.node,
+        store,
+        settings.remoting,
+        randomness,
+        listen=options.listen,
+        advertise=options.advertise,
+        tls=options.tls,
+        transport=options.transport,
+    )
+    labels = _labels(options)
+    port, console_url = None, ""
+    if options.operations:
+        port = OperationsPort(system, options.make_console, options.operations_access)
+        opened.push_async_callback(port.close)
+        with _listening(options.operations, "operations"):
+            labels["operations"] = await port.open(options.operations)
+        console_url = f"http://{labels['operations']}/console" if options.make_console else ""
+    with _listening(remoting.listens, "other nodes"):
+        await remoting.start()
+    opened.push_async_callback(remoting.stop)
+
+    # Nothing below awaits, so no message from a peer arrives before its receiver is registered.
+
+    # 3. Build the entity runtime, and the parts below it.
+    cluster = Cluster(
+        remoting,
+        store,
+        node=system.node,
+        clock=clock,
+        randomness=randomness,
+        fatal=fatal,
+        owns=options.owns,
+        client=options.client,
+        labels=labels,
+        settings=settings.cluster,
+    )
+    runtime = ActorRuntime(clock=clock, randomness=randomness, settings=settings.actors, name=system.node.name)
+    opened.push_async_callback(runtime.shutdown, settings.sharding.drain_timeout_s)
+    writer = GroupCommit(store, settings=settings.writer)
+    opened.push_async_callback(writer.close)
+    persistence = settings.persistence
+    snapshots = SnapshotWriter(
+        store, keep=persistence.snapshots_keep, waiting_max=persistence.snapshots_max_waiting, fatal=fatal
+    )
+    opened.push_async_callback(snapshots.close)
+    read_model = ReadModel(
+        store,
+        page_events=persistence.recovery_page_events,
+        settings=settings.readmodel,
+        clock=clock,
+        randomness=randomness,
+        fatal=fatal,
+    )
+    region = Region(
+        system.node,
+        cluster,
+        remoting,
+        store=store,
+        writer=writer,
+        snapshots=snapshots,
+        views=read_model,
+        schemas=schemas,
+        features=features,
+        counters=system.counters,
+        clock=clock,
+        randomness=randomness,
+        settings=settings.sharding,
+        persistence=persistence,
+        built_in=BUILT_IN_TYPES,
+        fatal=fatal,
+        system=system,
+    )
+
+    # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
+    types = [declared for declared in declared_types(options.entities).values() if declared is not None]
+    relay = _relay(region, store, writer, clock, settings)
+    runner = RunHost(region, cluster, remoting, types, settings=settings.workflows, overrides=options.overrides)
+
+    # 5. Register the entity types, and join the cluster. Shards are acquired from here on.
+    region.start()
+    for cls in options.entities:
+        region.register(cls)
+    for declared in types:
+        if declared.published and not options.client:
+            read_model.add(region.register(declared.cls))
+    clustering = Clustering(cluster, remoting, region, read_model)
+    clustering.start()
+    opened.push_async_callback(clustering.stop)
+
+    # 6. Start the background work.
+    following = Following(region, store, remoting, settings.sharding)
+    writer.subscribe(following.stored)
+    opened.push_async_callback(following.close)
+    relay.start()
+    opened.callback(relay.close)
+    runner.start()
+    opened.push_async_callback(runner.close)
+    # A stopping node leaves first, so that shards without running steps move while the runner waits for the others.
+    opened.callback(cluster.leave)
+    retention = _start_retention(region, schemas, types, options.entities)
+    opened.push_async_callback(retention.close)
+    if not options.client:
+        _start_inbox(region, store, relay, clock, settings)
+
+    return NodeParts(
+        clustering=clustering,
+        runtime=runtime,
+        read_model=read_model,
+        writer=writer,
+        snapshots=snapshots,
+        region=region,
+        relay=relay,
+        runner=runner,
+        following=following,
+        retention=retention,
+        port=port,
+        console_url=console_url,
+    )
+
+
+def _labels(options: NodeOptions) -> dict[str, str]:
+    """Return the labels of this node as strings. Other nodes could not decode a member whose label is a number."""
+    labels = {_text(name): _text(value) for name, value in options.labels.items()}
+    return labels if options.schedules is None else {**labels, **options.schedules.labels}
+
+
+def _text(value: object) -> str:
+    # str() would turn a member of a `str` enum into its name.
+    return value if isinstance(value, str) else str(value)
+
+
+@contextmanager
+def _listening(address: str, purpose: str) -> Generator[None]:
+    """Turn an ``OSError`` into a ``ConfigurationError`` that names the address."""
+    try:
+        yield
+    except OSError as error:
+        why = os.strerror(error.errno) if error.errno else str(error)
+        raise ConfigurationError(
+            f"Cannot listen on {address} for {purpose}: {why}. Choose another address or port."
+        ) from error
+
+
+def _relay(region: Region, store: Store, writer: GroupCommit, clock: Clock, settings: SystemSettings) -> Relay:
+    """Build the outbox relay, and subscribe it to the region."""
+    relay = Relay(region, store, writer, clock=clock, settings=settings.sharding)
+
+    def committed(append: Append, result: Appended) -> None:
+        if append.sends or append.reminders:
+            relay.decided(append, result)
+
+    region.subscribe(served=relay.served, committed=committed, check_channel=relay.check_channel)
+    return relay
+
+
+def _start_retention(
+    region: Region, schemas: KnownSchemas, types: Sequence[EntityType], listed: Sequence[type[Any]]
+) -> Retention:
+    """Start to sweep the types that have stored events or are ``listed``, and each other type at its first use."""
+    retention = Retention(region, region.services)
+    region.subscribe(registered=retention.add)
+    for declared in types:
+        if schemas.has_events(declared.name) or declared.cls in listed:
+            retention.add(declared)
+    return retention
+
+
+def _start_inbox(region: Region, store: Store, relay: Relay, clock: Clock, settings: SystemSettings) -> None:
+    """Start to read the commands that other programs post with SQL, if the store has an inbox."""
+    if (posted := parts_of(store).inbox) is not None:
+        inbox = Inbox(region, posted, relay, clock=clock, settings=settings.sharding)
+        region.subscribe(served=lambda _: inbox.look())
+        inbox.start()
