@@ -1,7 +1,8 @@
 """Limits bound how many workflow runs do something at once or per second. Debouncing merges bursts into one run.
 
-``rules`` declares limits, ``permit`` is the workflow's side of a limit, and ``gate`` is the entity that grants its
-permits. ``tickets`` has the gate's state, and ``turns`` decides who is next. ``listing`` reads limits from the journal.
+``rules`` declares limits, ``permit`` is the workflow's side of a limit, and ``entity`` grants the permits.
+``tickets`` has that entity's events and state, and ``turns`` decides which ticket is next. ``listing`` reads limits
+from the journal. ``debounce`` is independent of the rest.
 """
 
 from actorkit.limits.debounce import Debounce

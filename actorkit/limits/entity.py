@@ -4,10 +4,10 @@ One entity sees all keys. So a permit is granted under the total rule and the ke
 of rules does not change the steps of any run.
 
 ``enter`` and ``leave`` are idempotent by the ticket's id. A run that ends without ``leave``, for example by
-``terminate``, sends ``run_ended``, because the gate observes every run that waits or holds a permit for over a second.
+``terminate``, sends ``run_ended``, because the limit observes each run that waits or holds a permit for over a second.
 
-A permit expires in two stages. The gate cancels its run, which stops its steps and returns the permit. If the run does
-not, as when it is held, the gate takes the permit back a little later.
+A permit expires in two stages. The limit cancels its run, which stops its steps and returns the permit. If the run does
+not, as when it is held, the limit takes the permit back a little later.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ T = TypeVar("T")
 Answer: TypeAlias = Literal["granted", "queued", "full"]
 
 SIZE_MAX = 200_000
-"""The most tickets, and the most keys, that a gate takes from keys that already have ``_FEW`` waiting."""
+"""The most tickets, and the most keys, that a limit takes from keys that already have ``_FEW`` waiting."""
 _FEW: Final = 10
 """Keys with fewer waiting tickets have a quarter more room, so that one key cannot shut out the others."""
 _SENDS_AT_ONCE: Final = 500
@@ -130,7 +130,7 @@ class LimitEntity(
 
     @command
     def run_ended(self, run: str, seed: int) -> None:
-        """Return all tickets of an execution that has ended."""
+        """Return all tickets of a run's history that has ended."""
         state = self.state
         rules, turns = self._prepare()
         for id in turns.ids_of(seed):
@@ -195,7 +195,7 @@ class LimitEntity(
         state, now_us = self.state, self.context.now_us
         if state.waiting and state.holders and now_us - self._warned_us >= _POLL_MAX_US:
             since_us = max(next(reversed(state.holders.values())).since_us, next(iter(state.waiting.values())).since_us)
-            # The window of one poll keeps a gate that is passivated between its polls from logging each time.
+            # The window of one poll keeps a limit that is passivated between its polls from logging each time.
             if now_us - since_us >= _STALLED_US and now_us % _STALLED_US < _POLL_MAX_US:
                 self._warned_us = now_us
                 self.context.log.warning(

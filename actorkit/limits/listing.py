@@ -1,4 +1,4 @@
-"""Reads limits from the journal. No node has to be running, and no gate is activated."""
+"""Reads limits from the journal. No node has to be running, and no limit is activated."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ _FULL_FIRST_S, _FULL_MAX_S = 30.0, 1800.0
 
 
 class _Tickets:
-    """The tickets of one execution at one gate. They share one wait, so that a save does not grow with their number."""
+    """The tickets of one run at one limit. They share one wait, so that a save does not grow with their number."""
 
     __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected", "open")
 

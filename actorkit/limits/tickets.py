@@ -1,4 +1,4 @@
-"""The events and the state of a gate. A ticket is one request for a permit."""
+"""The events and the state of a limit. A ticket is one request for a permit."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False)
     place: int
     """Grows in the order of arrival; 0 if the ticket never waited."""
     id: int
-    """The seed plus the number of this execution's earlier tickets at the gate."""
+    """The seed plus the number of this history's earlier tickets at the limit."""
     seed: int
-    """Identifies one execution of the run: ``again`` and ``replace`` change it."""
+    """Identifies one history of the run: ``again`` and ``replace`` change it."""
     run: str
     key: str
     since_us: int
@@ -62,7 +62,7 @@ class KeyState(msgspec.Struct, array_like=True, gc=False):
     full_us: int = 0
 
 
-# Expiry adds fields and no event classes, so that a node of 0.2.0 can still read the gate.
+# Expiry adds fields and no event classes, so that a node of 0.2.0 can still read the limit.
 
 
 class Configured(Event):
@@ -92,7 +92,7 @@ class Released(Event):
 
     id: int
     expired_us: int = added(default=0)
-    """The time at which the gate took an expired permit back; 0 if the run returned it."""
+    """The time at which the limit took an expired permit back; 0 if the run returned it."""
 
 
 class Observed(Event):
@@ -107,7 +107,7 @@ class Observed(Event):
 class WakeSet(Event):
     at_us: int
     resumed_us: int = added(default=0)
-    """The end of an outage that the gate has just noticed."""
+    """The end of an outage that the limit has just noticed."""
 
 
 class Swept(Event):

@@ -3,7 +3,7 @@
 Among the keys that their own rule allows, the highest priority goes first. At equal priority keys take turns: a key
 that gets a permit goes to the end of the queue. Within a key, tickets of equal priority go in the order of arrival.
 
-This is an index over the gate's state, and is never stored. Outdated heap entries are dropped when they reach the top.
+This is an index over ``LimitState``, and is never stored. Outdated heap entries are dropped when they reach the top.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SLACK: Final = 1_000
 
 
 class Turns:
-    """The order of one gate's waiting tickets. The gate reports each change of a ticket."""
+    """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
 
     def __init__(self, state: LimitState, each_key: Rule) -> None:
         self._state = state
@@ -70,7 +70,7 @@ class Turns:
             self._offer(ticket.key)
 
     def ids_of(self, seed: int) -> list[int]:
-        """The ids that the tickets of one execution may have."""
+        """The ids that the tickets of one history of a run may have."""
         return [seed, *sorted(self._further.get(seed, ()))]
 
     def next(self, now_us: int) -> Ticket | None:

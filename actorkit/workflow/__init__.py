@@ -1,10 +1,42 @@
 """Workflows: durable execution of async functions.
 
-Read in this order:
+Each run is stored by one entity. The node that owns the entity's shard executes the workflow function, and proposes the
+outcomes of its steps to the entity. After a crash, the next owner replays the function from those outcomes. Start with
+``execution``, then read ``entity`` and ``coordinator``.
 
-- ``declaration``, ``run``, ``steps``, ``reference``: the API.
-- ``execution`` runs one workflow function on a ``function_loop`` and gives it ``outcomes``. It does no I/O.
-- ``history`` is the entity that stores a run; ``records`` has its events and its state.
-- ``runner`` makes a ``coordinator`` for each run in memory. The drive connects the execution to ``dispatching`` (steps),
-  ``signals`` and ``saving``.
+The public API. These modules do not import ``entity``, which is slow to import:
+
+- ``declaration`` (``@workflow``), ``run_context`` (``Run``), ``steps`` (``@step``), ``reference`` (``RunReference``),
+  ``names``, ``dependencies``, ``hooks`` and ``settings``.
+
+Executing one workflow function, without I/O:
+
+- ``execution`` runs the function on a ``deterministic_loop``. It collects the steps that the function requests
+  (``work``) and delivers their ``outcomes``, under the run's ``replay_rules``.
+- ``compensations``, ``children``, ``generators`` and ``rejections`` handle sagas, child runs, async generators and the
+  errors of other libraries.
+- ``closures``, ``captures``, ``memory`` and ``requests`` check the steps that have no declared arguments.
+
+Storing a run:
+
+- ``entity`` has ``RunEntity``. Its ``events`` add up to its ``state``, and its handlers exchange ``messages``.
+- ``calls`` makes typed calls to it. ``posted`` converts the commands that arrive through the inbox.
+- ``beginnings``, ``identity``, ``causes`` and ``versions`` determine a new run's arguments, keys, trace and version.
+- ``environment`` links the entity to its node. ``observing`` notifies schedules and limits.
+
+Executing the runs of a node:
+
+- ``host`` has ``RunHost``, which gives each run in memory a ``coordinator``. All runs share its ``services``.
+- The coordinator connects the execution to the ``step_dispatcher``, to ``signals`` and to the ``progress_saver``. It
+  recovers through ``replay``, and caches waiting executions in ``parking``. ``defects`` keeps cleanup steps from
+  running after a bug.
+- The dispatcher has one of its ``jobs`` for each step. It runs ``attempts``, with their ``scope``, ``time_limit``,
+  ``threads`` and ``django_connections``. ``failures`` classifies errors, and ``texts`` makes them storable. ``grace``
+  delays a hand-off for running steps, and ``quarantine`` finds a step that kills its node.
+
+Reading and operating runs:
+
+- ``end_watcher`` waits for a run's result. ``part_streamer`` serves its streamed output (``parts``, ``stored_parts``).
+- ``listing`` and ``stored_state`` read the journal without activating a run.
+- ``rewinding`` plans a rewind, and ``rewound`` continues after one. ``retention`` and ``trimming`` remove old records.
 """

@@ -28,7 +28,7 @@ __all__ = ["run_attempt"]
 async def run_attempt(
     services: RunServices, stream: str, channels: Channels, job: Job, work: FunctionCall, key: Callable[[], str]
 ) -> object:
-    """Returns what the function returns. It sets context variables, so it needs a task of its own."""
+    """Run one attempt and return its result. This sets context variables, so the caller must give it its own task."""
     step, began_s = job.step, services.loop.time()
     attempt = job.current = Attempt(stream, step.name, job.attempt, partial(channels.take_back, step.key))
     try:

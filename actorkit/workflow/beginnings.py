@@ -17,7 +17,7 @@ from actorkit.serialization.signatures import Signature
 __all__ = ["Beginning", "earlier_beginnings", "has_digest"]
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
-"""How far a workflow's version may have changed since a call of it was stored."""
+"""How far below and above the current version of a workflow to look for the version of a stored call."""
 
 
 class Beginning(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[byt
 
 
 def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[bytes]:
-    """The arguments, and then the same without more and more of the last ones, while those have their defaults."""
+    """Yield the encoded arguments, and then shorter versions that omit trailing arguments with default values."""
     yield beginning.arguments
     with suppress(TypeError, msgspec.MsgspecError):
         members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])

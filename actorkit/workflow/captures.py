@@ -19,7 +19,7 @@ _FUNCTIONS_MAX: Final = 100
 
 
 def callers() -> list[CodeType]:
-    """Returns the code of the functions that are running in the current task of a workflow, the innermost first."""
+    """Return the code objects on the call stack of the workflow function's current task, innermost first."""
     codes: list[CodeType] = []
     frame = inspect.currentframe()
     while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
@@ -29,16 +29,16 @@ def callers() -> list[CodeType]:
 
 
 class Captures:
-    """The variables, defaults and bound arguments of a function, and of the functions among them."""
+    """The values that a function has captured: its variables, defaults and bound arguments, recursively."""
 
     def __init__(self, memory: Memory, function: object, running: Sequence[CodeType]) -> None:
-        """``running`` is what ``callers`` returns where the workflow asks for the step."""
+        """``running`` is the result of ``callers`` at the point where the workflow function requests the step."""
         self.subjects: list[object] = []
-        """The values that the workflow function has computed, which are the same on replay."""
+        """The captured values that the workflow function has computed. A replay must give the same values."""
         self.others: list[object] = []
-        """The values that may be older than the run, and may change without it."""
+        """The captured values that may be older than the run, and may therefore differ on replay."""
         self.variables: list[tuple[str, CellType]] = []
-        """The local variables of workflow code that hold the subjects."""
+        """The names and cells of the workflow code's local variables that hold the ``subjects``."""
         self._memory = memory
         self._workflow: CodeType | None = getattr(memory.function, "__code__", None)
         self._running = running if self._workflow is None else [*running, self._workflow]
@@ -46,7 +46,7 @@ class Captures:
         self._add(function, is_subject=False)
 
     def request(self) -> Request:
-        """Returns what a call of the function asks."""
+        """Return the digests of the captured values, which a replay compares with the stored ones."""
         return request_of(self._memory, self.subjects, self.others)
 
     def _add(self, value: Any, *, is_subject: bool) -> None:

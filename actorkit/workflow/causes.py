@@ -1,4 +1,4 @@
-"""The context and the cause of a run: stored when it begins, and passed to all its steps. Pure."""
+"""Encodes the trace and the origin of the call that starts a run. All steps of the run inherit them. Pure."""
 
 from __future__ import annotations
 
@@ -18,5 +18,5 @@ def encode_cause(trace: Trace) -> bytes:
 
 
 def trace_of_run(stream: str, cause: bytes) -> Trace:
-    """Returns the trace of a run's steps. ``cause`` is empty if an earlier release began the run."""
+    """Return the trace of a run's steps. ``cause`` is empty if an earlier release began the run."""
     return Trace(stream, stream, *_decode(cause)) if cause else Trace(stream, stream)

@@ -1,4 +1,4 @@
-"""Child: one await of another run in a workflow function. Pure."""
+"""Awaiting a child run from a workflow function, and cancelling the child with its parent. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["Child"]
 
 
 class Child:
-    """Starts and awaits a run. If the await is cancelled, a run that this parent has started is cancelled too."""
+    """One await of a child run. Cancelling the await also cancels the child, if this parent has started it."""
 
     def __init__(
         self, execution: FunctionExecution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool
@@ -38,7 +38,7 @@ class Child:
         return self._ending is not None and not self._ending[1]
 
     def result(self) -> Any:
-        """The result of the run, which has ended. Raises its rejection."""
+        """Return the result of the child run, which must have ended, or raise its rejection."""
         assert self._ending is not None
         result, rejection = self._ending
         if rejection:
@@ -46,7 +46,7 @@ class Child:
         return self._reply.decode(result)
 
     async def wait(self, start: Call[bool] | None) -> Any:
-        """Starts the run if ``start`` is given, and returns its result."""
+        """Start the child run if ``start`` is given, wait for its end, and return its result."""
         execution = self._execution
         try:
             has_ended = start is None or await start
@@ -65,7 +65,7 @@ class Child:
         if started is not None:
             if (await started.wait_for_outcome()).rejection:
                 return
-            # A run that has ended or committed rejects this.
+            # A child that has ended or committed rejects the cancellation.
             with suppress(Rejected):
                 await run_call(self._execution, self._pid, run_entity().cancel)
         self._ending = await self._execution.follow(self._pid, has_ended=False)

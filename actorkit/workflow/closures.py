@@ -1,4 +1,4 @@
-"""Closures as steps: the work behind ``Run.step``, and behind the operations of agents."""
+"""Runs closures as steps, for ``Run.step`` and for the operations of agents."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["closure_call", "guarded", "result_encoding"]
 def closure_call(
     name: str, function: Callable[[], Awaitable[Any]], attempts: int | None, timeout_s: float | None
 ) -> FunctionCall:
-    """Returns the work of a step that calls ``function`` with the caller's context variables."""
+    """Return a ``FunctionCall`` whose attempts call ``function`` with the caller's context variables."""
     if not callable(function):
         raise TypeError(
             f"Step {name!r} needs a function that each attempt can call, such as `lambda: fetch(url)`, "
@@ -43,7 +43,7 @@ async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> 
 async def guarded(
     execution: FunctionExecution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
 ) -> Any:
-    """Calls a closure, and raises ``HoldRun`` if it has changed one of these variables of the workflow function."""
+    """Call a closure, and raise ``HoldRun`` if it has changed one of the workflow function's ``variables``."""
     outcome_count, snapshot = execution.outcome_count, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
 
     def check() -> None:
@@ -70,5 +70,5 @@ async def guarded(
 
 @lru_cache(maxsize=1024)
 def result_encoding(returns: Any) -> Encoding:
-    """Returns the encoding of a step's result. Raises ``DeclarationError`` if the type cannot be stored."""
+    """Return the encoding of a step's result. Raises ``DeclarationError`` if the type cannot be stored."""
     return Encoding(returns, f"{returns!r} cannot be the result of a step")

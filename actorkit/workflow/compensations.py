@@ -26,11 +26,11 @@ class Compensation:
         self.by = by
         self._call = cast("Coroutine[Any, Any, object]", by) if isinstance(by, Coroutine) else None
         self.step: Step[Any] | None = None
-        """Known once the step has begun."""
+        """The step to compensate, or ``None`` until the workflow function has requested it."""
         self.child: Child | None = None
-        """Set if the step is the beginning of an awaited child run."""
+        """The child run, if the step starts a run that the workflow function awaits."""
         self.taken = False
-        """True once the function has the result."""
+        """True once the workflow function has received the step's result."""
 
     @property
     def needs_result(self) -> bool:
@@ -38,7 +38,7 @@ class Compensation:
 
     @property
     def name(self) -> str:
-        """The name for display: ``Wallet/ann.cancel`` or ``refund``."""
+        """The compensation's name for display, such as ``Wallet/ann.cancel`` or ``refund``."""
         by: Any = self.by
         if isinstance(by, Method):
             _, handler, _, entity = repr(cast("object", by))[1:-1].split(" ", 3)
@@ -51,9 +51,9 @@ class Compensation:
         return storable(str(getattr(by, "__name__", "a compensation")))
 
     async def call(self) -> Coroutine[Any, Any, object] | None:
-        """Waits until it is known whether the step may have happened. Returns the call to make, if so.
+        """Wait for the step's outcome, and return the compensating call, or ``None`` if the step surely had no effect.
 
-        Raises ``StepFailed`` if the call needs a result and the step has none.
+        Raises ``StepFailed`` if the call needs the step's result and there is none.
         """
         step, child = self.step, self.child
         if step is None or (isinstance(step.work, Wait) and step.is_abandoned and step.outcome is None):
@@ -78,7 +78,8 @@ class Compensations:
     def __init__(self) -> None:
         self.stack: list[Compensation] = []
         self._spared: list[Compensation] = []
-        """Those that ``run`` has passed over so far."""
+        """The compensations that ``run`` has skipped so far, because the workflow function keeps their steps' results.
+        """
         self.pending: dict[str, str] = {}
         """The names of the compensations whose step has begun and may have happened, by step."""
         self.changed: dict[str, None] = {}
@@ -86,23 +87,23 @@ class Compensations:
         self.called: list[tuple[str, str]] = []
         """The steps whose compensation was called, each with its name."""
         self.not_compensated: list[tuple[str, str]] = []
-        """Steps whose compensation was rejected, each with the reason."""
+        """The keys of the steps whose compensation was rejected, each with the reason."""
 
     def begun(self, compensation: Compensation, step: Step[Any]) -> None:
-        """Binds a compensation to its step."""
+        """Bind a compensation to its step."""
         compensation.step = step
-        # An entity command cannot be called back, so its compensation waits for the answer and never overtakes it.
+        # An entity command cannot be cancelled, so its compensation waits for the reply and never overtakes it.
         step.is_needed = compensation.needs_result or step.is_command
         self.pending[step.key] = compensation.name
         self.changed[step.key] = None
 
     def needless(self, step: Step[Any] | None) -> None:
-        """Notes that a step needs no compensation."""
+        """Remove a step from ``pending``, because it needs no compensation."""
         if step is not None and self.pending.pop(step.key, None) is not None:
             self.changed[step.key] = None
 
     def keep_taken(self) -> None:
-        """Drops the compensations of all steps whose result the function has."""
+        """Drop the compensations of all steps whose result the workflow function has received."""
         for compensation in self.stack:
             if compensation.taken:
                 compensation.drop()
@@ -110,9 +111,10 @@ class Compensations:
         self.stack = [compensation for compensation in self.stack if not compensation.taken]
 
     async def run(self, *, of_taken: bool) -> None:
-        """Runs the compensations, newest first; ``of_taken``: also those of steps whose result the function has.
+        """Run the pending compensations, newest first.
 
-        The others stay, because a late cancellation needs them.
+        Without ``of_taken``, skip the steps whose result the workflow function has received. Their compensations stay
+        on the stack, because a late cancellation needs them.
         """
         while self.stack:
             compensation = self.stack[-1]
@@ -140,7 +142,7 @@ class Compensations:
         self.stack, self._spared = self._spared[::-1], []
 
     def drop(self) -> None:
-        """Forgets all compensations, when the run is passivated."""
+        """Discard all compensations without running them, when the execution is removed from memory."""
         for compensation in self.stack + self._spared:
             compensation.drop()
         self.stack, self._spared = [], []

@@ -1,8 +1,21 @@
-"""Drive: one run in this node's memory, from its start or its replay until it ends, waits or is lost.
+"""Coordinates one run in this node's memory, from its start or its replay until it ends, waits or moves away.
 
-The drive passes outcomes from the ``StepDispatcher`` and from ``Signals`` to the execution, and has the ``ProgressSaver`` store
-them. Nothing repairs a drive. If the history differs from what the drive expects, or does not answer, the execution is
-dropped and replayed from the journal. A run that waits leaves its execution to the next drive in ``parking``.
+The coordinator takes outcomes from the ``StepDispatcher`` and from ``Signals``, delivers them to the
+``FunctionExecution``, and has the ``ProgressSaver`` send them to the run's entity.
+
+A coordinator is never repaired. If the entity has another history than expected, or does not reply, the execution is
+discarded, and a new coordinator replays the run from the journal. The execution of a waiting run may be kept in
+``parking`` for the next coordinator.
+
+**Catching up after a fail-over.** The workflow function runs ahead of the journal: a sequence of entity commands
+proceeds without storing their outcomes, because a repeated command returns its first reply. So after a fail-over, the
+stored history may end before commands that have already taken effect, and nothing records which. The new coordinator
+finds them by running the function on. The function requests the same commands under the same idempotency keys, gets the
+first replies, and registers their compensations. A signal or a cancellation that is delivered during this time could
+send the function down another path. It would then never reissue those commands, and never compensate them. Therefore
+pending signals are held back while the function waits for exactly one entity command and has no timer. Catching up ends
+as soon as it waits for anything else, because the previous owner had to store its progress before it went past such a
+point. It also ends at ``StepDispatcher.surely_new`` outcomes, which is the furthest that any owner runs ahead.
 """
 
 from __future__ import annotations
@@ -54,19 +67,19 @@ __all__ = ["AGAIN_S", "RunCoordinator"]
 _log = structlog.get_logger("actorkit.workflow")
 
 AGAIN_S: Final = 0.1
-"""The pause before a run is taken up again, or a failed read is repeated."""
+"""The delay before a run is replayed again, or a failed read of the journal is retried."""
 _TIMER_MAX_S: Final = 60.0
-"""The clock may be set meanwhile."""
+"""The longest wait for a workflow's timer before the wall clock is read again, because that clock may be adjusted."""
 _CHILDREN_MAX: Final = 1_000
-"""A run that waits for more runs at once stays in memory."""
+"""A run that waits for more child runs than this stays in memory."""
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
-"""A waiting parent looks at its children this often, since a node of the previous release does not wake it."""
+"""The bounds of the interval at which a waiting parent polls its children. Nodes of 0.1.1 do not wake a parent."""
 _NEVER: Final = 1 << 62
 
 
 @dataclass(slots=True)
 class _Replayed:
-    """What a replay has found out beside the execution. A parked execution keeps it."""
+    """The findings of a replay that are not part of the execution. They are parked together with the execution."""
 
     is_replaying: bool = False
     dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
@@ -74,7 +87,7 @@ class _Replayed:
 
 
 class _Parked(NamedTuple):
-    """An execution whose drive has ended."""
+    """The execution of a waiting run, which is kept after its coordinator has closed."""
 
     execution: FunctionExecution
     saver: ProgressSaver
@@ -86,7 +99,7 @@ class _Parked(NamedTuple):
 
 
 class RunCoordinator:
-    """One run in memory."""
+    """Connects the workflow function of one run to its steps, its signals and its entity, while it is in memory."""
 
     def __init__(
         self,
@@ -102,13 +115,16 @@ class RunCoordinator:
         self._workflow = workflow
         self.shard = shard
         self.channels = channels
-        """The parts that it has published and not stored."""
+        """The parts that the run has published and not yet stored."""
         self.is_wanted = False
-        """True if the newest note that was stored during this drive says that the run is running."""
+        """True if the run's newest committed row has the phase ``running``.
+
+        The run then continues after this closes.
+        """
         self.is_live = False
-        """True from the end of the replay until the last save of this drive is sent."""
+        """True from the end of the replay until this coordinator sends its last save."""
         self.last_phase = ""
-        """``DONE`` or ``REFUSED`` once the function has ended so."""
+        """``DONE`` or ``REFUSED`` once the workflow function has returned or was rejected. Empty until then."""
         fence = shard.number, shard.tenure
         self._saver = ProgressSaver(services.region, pid, fence, channels)
         self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
@@ -116,31 +132,38 @@ class RunCoordinator:
         self._signals = Signals()
         self._execution: FunctionExecution | None = None
         self._signals_after = _NEVER
-        """The number of outcomes after which the body is told signals, whatever may have begun before."""
+        """The outcome count from which signals are delivered even while the run is catching up.
+
+        It is set after the entity has rejected a save with ``CancelledBefore``, so that the next execution receives the
+        cancellation just before the outcome that made the function commit or return.
+        """
         self._extended_at = 0
         self._replayed = _Replayed()
         self._is_woken = False
         """True if a signal may have arrived since the last save."""
         self._suspects: set[object] = set()
-        """Places in the code that may be on the way out of a defect. No step begins until that is known."""
+        """Places in the code whose cleanup steps may be due to a bug.
+
+        No step starts until ``defects`` has checked them.
+        """
         self._checked: set[object] = set()
         self._is_checking = False
         self._timer: tuple[int, asyncio.TimerHandle] | None = None
         self._active_s = services.loop.time()
-        """The time of the newest outcome, or of the beginning of the drive."""
+        """The loop's time at the newest outcome, or at the creation of this coordinator."""
         self._closed = False
 
     # ---------------------------------------------------------------------------------------------------- begin and end
 
     def begin(self, began: Began | None, signals_after: int) -> None:
-        """Runs the workflow function from its beginning, or replays it from the journal."""
+        """Start the workflow function from the event ``began``, or replay it from the journal if there is none."""
         entity = self._services.region.memory.here.get(self._pid)
         # A signal may have been accepted while the beginning was being stored.
         if began is None or entity is None or entity.state is None or entity.state.signals:
             self._signals_after = signals_after
             self._services.begin_task(self._recover())
         else:
-            # Not in the turn in which the history learns that it has begun: what the body does is no matter of that.
+            # The entity is still handling its commit, and the user's code must not run inside that.
             self._services.loop.call_soon(self._begin, began)
 
     def _begin(self, began: Began) -> None:
@@ -156,7 +179,10 @@ class RunCoordinator:
         self._proceed()
 
     def close(self, *, cancel: bool = True, parks: bool = False) -> None:
-        """Drops the run from memory. ``cancel``: its running step functions are cancelled."""
+        """Remove the run from memory.
+
+        ``cancel`` cancels its running step functions, and ``parks`` keeps its execution.
+        """
         if self._closed:
             return
         self._closed, self.is_live = True, False
@@ -174,20 +200,20 @@ class RunCoordinator:
         self._services.left(self._stream)
 
     def start_over(self, signals_after: int = _NEVER) -> None:
-        """Replays the run from the journal, if this node still owns it. Its shard may have moved away and back."""
+        """Close, and have the run replayed if this node still owns it. Its shard may have moved away and back."""
         if not self._closed:
             self.close()
             self._services.execute_later(self._stream, AGAIN_S, signals_after)
 
     def _leave(self, *, continues: bool, parks: bool = False) -> None:
-        """Closes the drive. The run is taken up again if it goes on, or may have been woken meanwhile."""
+        """Close, and have the run executed again if it ``continues`` or may have been woken meanwhile."""
         if not self._closed:
             self.close(parks=parks)
             if continues or self._is_woken or self.is_wanted:
                 self._services.execute_later(self._stream, 0, _NEVER)
 
     async def _recover(self) -> None:
-        """Reads the journal, and tells the body all that it was told before."""
+        """Recover the execution, from ``parking`` or by replaying the stored history, and continue it."""
         try:
             summary = await self._read_summary()
             if self._closed or self._unpark(summary):
@@ -229,7 +255,10 @@ class RunCoordinator:
         self._proceed()
 
     def _unpark(self, summary: HistorySummary) -> bool:
-        """Continues the run's parked execution. False: there is none that has exactly this history."""
+        """Continue the run's parked execution.
+
+        Return False if there is none that matches the stored history exactly.
+        """
         parked = cast("_Parked | None", self._services.parking.take(self._stream))
         if parked is None:
             return False
@@ -246,9 +275,11 @@ class RunCoordinator:
         return True
 
     def _overtakes(self, summary: HistorySummary) -> bool:
-        """Lets a cancellation overtake the newest stored outcome, if that makes the function return or commit.
+        """Store a cancellation that overtakes the newest stored outcome, if that outcome makes the function commit or
+        end.
 
-        True: it does, and the run starts over. Raises ``NonDeterminismError`` if the function commits even earlier.
+        Return True in that case: the run then starts over. Raises ``NonDeterminismError`` if the function commits even
+        earlier.
         """
         cancel = self._signals.cancel
         if (
@@ -269,7 +300,8 @@ class RunCoordinator:
 
     async def _replay(self, summary: HistorySummary) -> HistoryReader:
         self._replayed.is_replaying = summary.version > summary.began_at
-        # With a negative number it would commit before it can be told anything: so its body never runs.
+        # A negative number means that the function commits before its first outcome. It is then cancelled before any of
+        # its code runs.
         cancel = self._signals.cancel if not summary.outcome_count and self._signals_after < 0 else None
 
         def start(began: Began, never_began: bool) -> FunctionExecution:
@@ -286,7 +318,7 @@ class RunCoordinator:
         return reader
 
     def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> FunctionExecution:
-        """Makes an execution, and runs it until it waits. Raises ``NonDeterminismError``."""
+        """Create an execution and run it until it waits. Raises ``NonDeterminismError``."""
         replayed = self._replayed
         execution, coroutine = prepare(
             self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
@@ -310,22 +342,22 @@ class RunCoordinator:
         region = self._services.region
         return region.begin(run_call(region, self._pid, RunEntity.summary))
 
-    # --------------------------------------------------------------------------------------------- asked by the runner
+    # -------------------------------------------------------------------------------- called by the host and the entity
 
     def receive_signal(self, signal: PendingSignal) -> None:
-        """Takes a signal that the history is accepting. The function receives it before any later outcome."""
+        """Queue a signal that the entity is accepting. The workflow function receives it before any later outcome."""
         self._is_woken = True
         if signal.number <= self._signals.newest:
-            # The history has lost signals that this drive knows.
+            # The entity has lost signals that this coordinator has seen.
             self._services.loop.call_soon(self.start_over)
             return
-        # A timer that has not fired by now has not ended any wait.
+        # Without its time, the signal goes before all timers: a timer that has not fired yet has ended no wait.
         self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
-        # The history is in the middle of a command.
+        # The entity is in the middle of a command, so the workflow function must not run yet.
         self._services.loop.call_soon(self._proceed)
 
     def verify_history(self) -> None:
-        """Checks that the history is still that of this drive. The runner may have missed what was stored."""
+        """Start over unless the entity still has this coordinator's history. The host may have missed a commit."""
         self._is_woken = True
         if self.is_live:
             self._read_summary().add_done_callback(self._compare_history)
@@ -336,7 +368,7 @@ class RunCoordinator:
             self.start_over()
 
     def poll(self) -> None:
-        """Called periodically: saves the run's progress for observers, and passivates an idle parent."""
+        """Save the run's progress for observers, and passivate an idle parent. The host calls this periodically."""
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()
@@ -347,7 +379,7 @@ class RunCoordinator:
                 self._proceed()
 
     def activity(self) -> Activity:
-        """What the run is doing."""
+        """Return the run's current step, and the signals, runs and timer that it waits for."""
         execution = self._execution
         if execution is None:
             return Activity()
@@ -359,13 +391,13 @@ class RunCoordinator:
         return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
 
     def compensations(self) -> dict[str, str]:
-        """The names of the pending compensations, by step."""
+        """Return the names of the pending compensations, by the key of their step."""
         return {} if self._execution is None else self._execution.compensations.pending
 
-    # ----------------------------------------------------------------------------------------------------- what is next
+    # -------------------------------------------------------------------------------------------------- making progress
 
     def _proceed(self) -> None:
-        """Tells the body all that is new, begins the steps that it asks for, and stores what they rest on."""
+        """Deliver all new outcomes, start the requested steps, and save the outcomes that those steps depend on."""
         execution, steps = self._execution, self._steps
         if not self.is_live or execution is None:
             return
@@ -433,10 +465,11 @@ class RunCoordinator:
                 execution.ending = Failed(error)
 
     def _is_catching_up(self, execution: FunctionExecution) -> bool:
-        """True if the drive before this one may have begun what comes next, without having stored why.
+        """Return True if the next step may be a command that an earlier owner issued without storing the outcomes
+        before it.
 
-        It has if all goes as it went then. So nothing else is told until then: a cancelled run would not ask for those
-        steps again, and never undo them.
+        No signal may be delivered meanwhile: a cancelled run would not reissue that command, and so never compensate
+        it. The module's docstring has the whole argument.
         """
         if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
             return False
@@ -444,18 +477,24 @@ class RunCoordinator:
         return step.is_command and execution.loop.next_timer_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
-        """True if the history is over its limit. A run that is cancelled or ends gets room to compensate each step."""
+        """Return True if the history exceeds its limit.
+
+        A run that is ending gets extra room to compensate each step.
+        """
         counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
     def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
-        """Keeps the run in memory."""
+        """Keep the run in memory: save if a save is due, and set the timer.
+
+        ``is_awaited`` means that a step needs the save.
+        """
         if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
             self._save()
         self._set_timer(execution.loop.next_timer_us)
 
     def _wait_or_passivate(self, execution: FunctionExecution) -> None:
-        """Lets a run with no step under way wait for a signal, a timer or its children."""
+        """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
         services, children = self._services, self._steps.children
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
         if timer_us is None and not execution.waits and not children:
@@ -466,7 +505,7 @@ class RunCoordinator:
         elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
             self._stay_in_memory(execution, is_awaited=True)
         elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
-            # Each wake-up asks all children, so a parent of many stays for longer.
+            # Each wake-up queries all children, so a parent of many children stays in memory for longer.
             self._stay_in_memory(execution, is_awaited=False)
         else:
             wake_us = NEVER_US if timer_us is None else timer_us
@@ -492,7 +531,7 @@ class RunCoordinator:
     # --------------------------------------------------------------------------------------------- cleanups and defects
 
     def _check_suspects(self, execution: FunctionExecution) -> None:
-        """Starts the trial of ``defects`` once the history leads to the steps in question."""
+        """Start the trial replay of ``defects``, once all outcomes before the suspect cleanup steps are stored."""
         if not self._is_checking and self._saver.stored == execution.outcome_count:
             self._is_checking = True
             self._services.begin_task(self._check(execution.rules, set(self._suspects)))
@@ -512,10 +551,10 @@ class RunCoordinator:
         elif self.is_live:
             self._hold(located_error_text(defect))
 
-    # ------------------------------------------------------------------------------------------------------ the history
+    # ----------------------------------------------------------------------------------------------------------- saving
 
     def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[LastSave]) -> None:
-        """Stores the progress. Any other phase than ``RUNNING`` makes it the last save of this drive."""
+        """Send the run's progress to its entity. Any phase but ``RUNNING`` makes this the coordinator's last save."""
         execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
         activity = activity or self.activity()
         if is_last:
@@ -527,7 +566,7 @@ class RunCoordinator:
         if self._closed:
             return
         if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
-            # It is told just before the outcome that has made it decide.
+            # Deliver the cancellation just before the outcome that made the function commit or return.
             self.start_over(
                 signals_after=(execution.committed_after if execution.committed else execution.outcome_count) - 1
             )
@@ -543,14 +582,14 @@ class RunCoordinator:
             self._proceed()
 
     def _log_unreceived(self) -> None:
-        # No class has a name with brackets, as the grants of limits do.
+        # Leave out the grants of limits. Their names have brackets, which no class name has.
         names = sorted({signal.name for signal in self._signals.pending if signal.name.isidentifier()})
         if names:
             why = "The run has returned without waiting for these signals."
             _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
 
     def _end(self, execution: FunctionExecution, ending: Ending) -> None:
-        """Stores how the body has ended, once its cancelled steps have stopped."""
+        """Store how the workflow function has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
             self._hold(located_error_text(ending.error))
             return
@@ -575,7 +614,7 @@ class RunCoordinator:
             self._save(Phase.DONE, activity, **more)
 
     def _hold(self, why: str) -> None:
-        """Holds a run that cannot go on with this code: nothing is undone, and nothing new begins."""
+        """Hold a run that cannot continue with this code. No step is compensated, and no new step starts."""
         if self._closed:
             return
         why, self.last_phase = storable(why), ""

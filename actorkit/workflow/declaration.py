@@ -79,19 +79,19 @@ class Workflow(Generic[P, R]):
         """The entity class that stores the runs."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
-        """Serializes the arguments of a new run. Raises `TypeError` if they do not match the signature."""
+        """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode(bound)
         check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
-        """Returns a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""
+        """Return a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""
         pid = PersistenceId.checked(self.name, id)
         return RunReference(target, pid, self.beginning, self.signature.reply)
 
     def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
-        """Calls the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer
+        """Call the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer
         match. With their `digest`, unknown parameters are left out if they have their defaults.
         """
         bound = self.signature.decode_sent(arguments, digest)
@@ -109,7 +109,7 @@ def workflow(
     *, name: str = "", version: int = 1, keep: timedelta | None = None
 ) -> Callable[[Callable[Concatenate[Run, P], Coroutine[Any, Any, R]]], Workflow[P, R]]: ...
 def workflow(function: Any = None, /, *, name: str = "", version: int = 1, keep: timedelta | None = None) -> Any:
-    """Declares a durable workflow: an async function that continues after a crash, on any node.
+    """Declare a durable workflow: an async function that continues after a crash, on any node.
 
     ::
 

@@ -1,9 +1,10 @@
-"""Finds out whether a step in an ``except`` or ``finally`` block lies on the way out of a defect.
+"""Decides whether a step in an ``except`` or ``finally`` block is reached only because of a bug.
 
-A defect holds the run without compensation, and the fixed code continues from the history. A cleanup step that ran on
-the way out would undo something, and the fixed code would not ask for it at that point. But Python cannot say whether
-an error will be caught further up. So the run is replayed into a throw-away execution, in which the cleanup steps
-return at once. If the same error then ends the function, the steps do not run.
+A *defect* is an error that is no rejection. It holds the run without compensation, and the fixed code continues from
+the history. A cleanup step that ran while the defect propagated would reverse some effect, and the fixed code would not
+request that step at that point. But Python cannot say whether an error will be caught further up. So the run is
+replayed in a throw-away execution, in which the cleanup steps return at once. If the same error then ends the function,
+the steps do not run.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _CLEANUPS_MAX: Final = 100
 
 
 class _Unknown:
-    """Stands for the result of a step. Code that depends on the result fails with another error."""
+    """A stand-in for the result of a cleanup step. Code that inspects it fails with another error."""
 
     def _unknown(self, *_: object) -> NoReturn:
         raise LookupError("the result is unknown")
@@ -32,7 +33,7 @@ class _Unknown:
 async def escaping_defect(
     read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
 ) -> BaseException | None:
-    """The error that will hold the run whatever its open cleanup steps return, if there is one."""
+    """Return the error that will hold the run regardless of the results of its open cleanup steps, or ``None``."""
     error: BaseException | None = None
     # No object can notice ``is None``, so that result gets a trial of its own.
     for result in (_Unknown(), None):

@@ -51,7 +51,7 @@ class Dependency(Generic[T]):
             ) from None
 
     async def get(self) -> T:
-        """Returns the value in a running step, for code that has no ``inject`` parameter, such as an agent's tool.
+        """Return the value in a running step, for code that has no ``inject`` parameter, such as an agent's tool.
 
         Raises ``RuntimeError`` outside of a step, and the error of the dependency's function if that fails.
         """
@@ -64,7 +64,7 @@ class Dependency(Generic[T]):
         return cast("T", await dependencies.get(self))
 
     def override(self, value: T) -> Override:
-        """Replaces this dependency in one system, which then does not call the dependency's function.
+        """Replace this dependency in one system, which then does not call the dependency's function.
 
         Args:
             value: The value that the system's steps get. The system does not close it.
@@ -95,7 +95,7 @@ def dependency(provider: Callable[..., Awaitable[T]], /) -> Dependency[T]: ...
 @overload
 def dependency(provider: Callable[..., T], /) -> Dependency[T]: ...
 def dependency(provider: Callable[..., Any], /) -> Dependency[Any]:
-    """Declares an object that steps share, such as an HTTP client or a database engine.
+    """Declare an object that steps share, such as an HTTP client or a database engine.
 
     ::
 
@@ -134,7 +134,7 @@ class _Injected:
 
 
 def inject(dependency: Dependency[T], /) -> T:
-    """Marks a parameter of a step as a dependency: `client: httpx.AsyncClient = inject(http)`.
+    """Mark a parameter of a step as a dependency: `client: httpx.AsyncClient = inject(http)`.
 
     The system that runs the step passes the value. The parameter is not stored, so adding or removing one does not
     affect open runs.
@@ -154,7 +154,7 @@ def inject(dependency: Dependency[T], /) -> T:
 
 
 def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[Any]]:
-    """Returns the dependencies of a function by parameter name. Raises ``DeclarationError`` for a misplaced one."""
+    """Return the dependencies of a function by parameter name. Raises ``DeclarationError`` for a misplaced one."""
     found: dict[str, Dependency[Any]] = {}
     for name, parameter in signature_of(function).parameters.items():
         if isinstance(parameter.default, Dependency):
@@ -173,7 +173,7 @@ def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[An
 
 
 def overrides_by_dependency(overrides: Iterable[Override]) -> dict[Dependency[Any], object]:
-    """Checks the ``dependencies`` of an ``ActorSystem``. Of two overrides of one dependency, the later one counts."""
+    """Check and index the ``dependencies`` of an ``ActorSystem``. The last override of a dependency wins."""
     values: dict[Dependency[Any], object] = {}
     for each in cast("Iterable[object]", overrides):
         if not isinstance(each, Override):
@@ -196,7 +196,7 @@ class _Holder:
         self.task: asyncio.Task[None]
 
     def give_up_if_overdue(self) -> None:
-        """Cancels an opening that hangs, so that a later attempt can start another. A thread cannot be cancelled."""
+        """Cancel an opening that hangs, so that a later attempt can start another. A thread cannot be cancelled."""
         if self.is_overdue and not (self.waiters or self.is_in_thread or self.opened.done()):
             self.task.cancel()
 
@@ -209,11 +209,14 @@ class Dependencies:
         self._overrides = overrides
         self._threads = threads
         self._holders: dict[Dependency[Any], _Holder] = {}
-        """In the order in which they have opened, so each comes after those that it needs."""
+        """The dependencies in the order in which they opened, so that each comes after those that it needs."""
         self._is_closed = False
 
     async def get(self, dependency: Dependency[Any]) -> object:
-        """Returns the value, and opens it first if necessary. The opening is shared, and outlasts its callers."""
+        """Return a dependency's value, opening it first if necessary.
+
+        The opening is shared, and outlasts its callers.
+        """
         if dependency in self._overrides:
             return self._overrides[dependency]
         while True:
@@ -255,7 +258,8 @@ class Dependencies:
                     raise
                 raise RuntimeError(f"The dependency {dependency.name} raised CancelledError.") from error
             except ConfigurationError as error:
-                # Such as a wrong URL. From a step itself the class may only mean that something is not open yet.
+                # For example a wrong URL. When a step itself raises this class, it may only mean that something is not
+                # open yet.
                 mark_permanent(error)
                 raise
             self._holders[dependency] = self._holders.pop(dependency)
@@ -289,7 +293,7 @@ class Dependencies:
             _log.error("workflow.dependency_failed", dependency=dependency.name, exc_info=error)
 
     async def close(self, timeout_s: float) -> None:
-        """Closes the values, the newest first. Each may take ``timeout_s``, and is then cancelled."""
+        """Close the dependencies, newest first. Each may take ``timeout_s``, and is then cancelled."""
         self._is_closed = True
         for dependency, holder in reversed(list(self._holders.items())):
             holder.closing.set()

@@ -1,4 +1,4 @@
-"""BodyLoop: the event loop on which one run's workflow function (its "body") executes.
+"""The event loop on which one run's workflow function executes.
 
 It has no clock, no I/O and no threads. Its time is that of the newest outcome, and its timers fire when an outcome
 advances that time. So ``asyncio.sleep``, ``timeout``, ``gather``, ``wait`` and ``TaskGroup`` behave the same on every
@@ -29,17 +29,17 @@ Ts = TypeVarTuple("Ts")
 
 _CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
 _DROP_ROUNDS: Final = 5
-"""A task that catches its cancellation is cancelled, and then closed, this many times."""
+"""How often ``drop`` cancels, and then closes, a task that keeps catching its cancellation."""
 NEVER_US: Final = 253_370_764_800_000_000
 """The beginning of the year 9999. Timers from then on never fire."""
 _AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""Where ``asyncio.as_completed`` makes its tasks, before and since Python 3.13, and the name of its argument."""
+"""The functions in which ``asyncio.as_completed`` creates tasks (before and since 3.13), each with its parameter."""
 
 
 class Scheduled(asyncio.TimerHandle):
     """The handle that ``call_soon`` and ``call_at`` return."""
 
-    # It is a TimerHandle to those who ask, and shares nothing with it but the interface.
+    # The base class is only for isinstance checks. None of its implementation is used.
     __slots__ = ("args", "callback", "context", "when_us")
 
     def __init__(
@@ -70,10 +70,10 @@ class Scheduled(asyncio.TimerHandle):
 
 
 class _Task(asyncio.Task[T]):
-    """A task that is hashed by its number: so sets of tasks, as in ``asyncio.wait``, have the same order each time."""
+    """A task that is hashed by its number, so that sets of tasks, as in ``asyncio.wait``, have a repeatable order."""
 
     def __init__(self, coroutine: Any, number: int, **options: Any) -> None:
-        # First, since asyncio puts it into a set at once.
+        # Set the number first, because asyncio's constructor puts the task into a set.
         self._number = number
         super().__init__(coroutine, **options)
 
@@ -90,17 +90,17 @@ class DeterministicLoop(BareLoop):
     """Runs the tasks of one workflow function until all of them wait."""
 
     def __init__(self, owner: object, name: str, rules: int) -> None:
-        """``owner`` is what tasks find by the running loop; ``rules`` are the run's replay rules."""
+        """``owner`` is the execution, which tasks reach through the running loop. ``rules`` are its replay rules."""
         self.owner = owner
         self.now_us = 0
         self.on_clock: Callable[[], None] = _nothing
-        """Called when the body looks at the time."""
+        """Called when the workflow function reads the loop's time."""
         self.on_error: Callable[[BaseException], None] = _nothing
-        """Called with errors that are on their way through the body."""
+        """Called with each error that is seen propagating through the workflow function."""
         self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
         """The tasks that have not ended, oldest first, each with the error that was being handled when it was made."""
         self.cleanups: dict[asyncio.Task[Any], None] = {}
-        """The tasks among them that the end of the run waits for and does not cancel."""
+        """The tasks that the end of the run waits for, instead of cancelling them."""
         self.generators = Generators()
         self.generators.close = self._close_generator
         self._rules = rules
@@ -111,10 +111,10 @@ class DeterministicLoop(BareLoop):
         self._timers: list[tuple[int, int, Scheduled]] = []
         self._number = crc32(name.encode()) << 24
 
-    # ---------------------------------------------------------------------------------------------- asked by its owner
+    # ------------------------------------------------------------------------------------------ called by the execution
 
     def run_until_waiting(self) -> None:
-        """Runs all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
+        """Run all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
         ready = self._ready
         before = enter_loop(self)
         hooks = sys.get_asyncgen_hooks()
@@ -137,14 +137,14 @@ class DeterministicLoop(BareLoop):
 
     @property
     def next_timer_us(self) -> int | None:
-        """The time of the first timer, in microseconds since 1970 UTC; ``None``: there is none."""
+        """The time of the first timer in microseconds since 1970 UTC, or ``None`` if there is no timer."""
         timers = self._timers
         while timers and timers[0][2].callback is None:
             heappop(timers)
         return timers[0][0] if timers else None
 
     def pass_time(self, until_us: int) -> bool:
-        """Fires the timers that are due at that time. False: there are none."""
+        """Fire the timers that are due at ``until_us``. Return False if there are none."""
         any_due = False
         while (next_us := self.next_timer_us) is not None and next_us <= until_us:
             self._ready.append(heappop(self._timers)[2])
@@ -152,7 +152,7 @@ class DeterministicLoop(BareLoop):
         return any_due
 
     def handled_error(self) -> BaseException | None:
-        """The error in whose ``except`` or ``finally`` block the current task runs, or was made."""
+        """Return the error in whose ``except`` or ``finally`` block the current task runs, or was created."""
         error = sys.exception()
         if error is not None and error is not self._outer_error:
             return error
@@ -164,11 +164,11 @@ class DeterministicLoop(BareLoop):
             self.on_error(error)
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
-        """Starts a task that the end of the run waits for."""
+        """Start a task that the end of the run waits for."""
         self.cleanups[self._make_task(work)] = None
 
     async def finish_cleanups(self) -> None:
-        """Waits for the cleanups, and closes the async generators that are still open."""
+        """Wait for the cleanup tasks, and close the async generators that are still open."""
         while True:
             if self.cleanups:
                 await asyncio.wait(list(self.cleanups))
@@ -188,7 +188,7 @@ class DeterministicLoop(BareLoop):
         return True
 
     def drop(self) -> None:
-        """Ends all tasks where they are. The caller must make sure that their cleanup code has no effect."""
+        """End all tasks where they are. The caller must make sure that their cleanup code has no effect."""
         self.on_clock = self.on_error = _nothing
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
@@ -216,10 +216,10 @@ class DeterministicLoop(BareLoop):
         finally:
             leave_loop(before)
 
-    # ------------------------------------------------------------------------------------------------ asked by asyncio
+    # ------------------------------------------------------------------------------------------------ called by asyncio
 
     def time(self) -> float:
-        """Seconds since 1970 UTC, as of the newest outcome."""
+        """Return the time of the newest outcome, in seconds since 1970 UTC."""
         self.on_clock()
         return self.now_us / 1e6
 
@@ -265,7 +265,10 @@ class DeterministicLoop(BareLoop):
         return self._made_ahead.pop(coro)
 
     def _make_in_order(self, given: object, first: object) -> bool:
-        """Makes the tasks of ``as_completed``, which would start them in the order of their memory addresses."""
+        """Create the tasks of ``as_completed`` in list order.
+
+        asyncio would start them in the order of their addresses.
+        """
         kind = type(given)
         is_ordered = issubclass(kind, Sequence | dict | MappingView)
         if is_ordered and any(each is first for each in cast("Collection[object]", given)):
@@ -299,7 +302,7 @@ class DeterministicLoop(BareLoop):
             self.note_error(task.exception())
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignores failures of tasks that are not awaited. A workflow function sees a failure by awaiting its task."""
+        """Ignore failures of tasks that are not awaited. A workflow function sees a failure by awaiting its task."""
 
     def refusal(self, what: str, reach: Reach) -> Exception:
         return RuntimeError(
@@ -308,7 +311,7 @@ class DeterministicLoop(BareLoop):
         )
 
     def _reject_life_cycle(self, *_: Any, **__: Any) -> Any:
-        """Refuses to manage the loop: only the runner of the body starts and ends it."""
+        """Raise ``RuntimeError``, because only the execution may start, stop or configure this loop."""
         raise self.refusal("the loop's own life cycle", Reach.THREADS)
 
     run_forever = run_until_complete = stop = close = shutdown_asyncgens = shutdown_default_executor = (
@@ -333,13 +336,13 @@ class DeterministicLoop(BareLoop):
 
 
 def function_loop() -> DeterministicLoop | None:
-    """The loop of the current workflow function, if there is one."""
+    """Return the loop of the workflow function that is running, or ``None`` outside of one."""
     loop = current_loop()
     return loop if isinstance(loop, DeterministicLoop) else None
 
 
 def _given_to_as_completed(frame: FrameType | None) -> object:
-    """The argument of ``asyncio.as_completed``, if that is the caller. asyncio tells a loop in no other way."""
+    """Return the argument of ``asyncio.as_completed`` if that is the caller. Only the call stack reveals it."""
     while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
         argument = _AS_COMPLETED.get(frame.f_code.co_qualname)
         if argument is not None:

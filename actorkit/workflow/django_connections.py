@@ -17,7 +17,7 @@ _log = get_logger("actorkit.workflow")
 
 
 def call_with_django(function: Callable[[], T]) -> T:
-    """Calls ``function`` in a thread that outlives it, and leaves no broken or expired connection in that thread."""
+    """Call ``function`` in a long-lived thread, and close that thread's broken or expired Django connections."""
     _close_old_connections()
     try:
         return function()
@@ -26,7 +26,7 @@ def call_with_django(function: Callable[[], T]) -> T:
 
 
 async def recover_django(error: Exception) -> None:
-    """Drops a broken connection in the thread of Django's async ORM, after an ``async`` step has failed with it.
+    """Drop a broken connection in the thread of Django's async ORM, after an ``async`` step has failed with it.
 
     All async code shares that connection, so closing it after every step would break the cursors of others.
     """

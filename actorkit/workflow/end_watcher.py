@@ -1,4 +1,4 @@
-"""Ends: waits for the end of a run, on whichever node the run executes.
+"""Waits for the end of a run, on whichever node the run executes.
 
 A waiting node registers with the run's owner, which notifies it. Either message may be lost, so the waiting node also
 polls the run.
@@ -33,17 +33,17 @@ __all__ = ["EndWatcher"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000
-"""Runs that other nodes wait for. Those who wait for more of them have to ask."""
+"""The most runs for which this node notifies other nodes. Callers that wait for further runs rely on polling."""
 
 
 class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-followed"):
-    """Tells the owner of a run's shard that the sender waits for the run's end."""
+    """Asks the owner of a run's shard to notify the sender when the run ends."""
 
     stream: str
 
 
 class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-ended"):
-    """Tells a waiting node that a run has ended. Either the result or the refusal is empty."""
+    """Notifies a waiting node that a run has ended. Either ``result`` or ``rejection`` is empty."""
 
     stream: str
     result: bytes
@@ -51,13 +51,13 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
 
 
 class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
-    """Tells a waiting node that the run is going to be replaced."""
+    """Notifies a waiting node that the run is going to be replaced."""
 
     stream: str
 
 
 class SupersededRunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="superseded-run-ended"):
-    """Tells a waiting node that a run has ended, and that its replacement has begun."""
+    """Notifies a waiting node that a run has ended, and that its replacement has begun."""
 
     stream: str
     result: bytes
@@ -81,7 +81,7 @@ class _Waiter:
 
 
 class EndWatcher(Follower):
-    """Waits for runs on behalf of code outside of workflows."""
+    """Waits for the ends of runs. It is also the target of the run references that ``system.get`` returns."""
 
     def __init__(self, region: Region, remoting: Remoting, streamer: PartStreamer) -> None:
         self._region = region
@@ -91,7 +91,7 @@ class EndWatcher(Follower):
         self._journal = streamer.journal
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
-        """The callers that wait here, by stream."""
+        """The callers on this node that wait for a run's end, by the run's stream."""
         self._followed: dict[str, dict[str, int]] = {}
         """The addresses of nodes with waiting callers, each with its protocol version, by stream."""
         remoting.register(RunFollowed, self._on_followed)
@@ -106,15 +106,16 @@ class EndWatcher(Follower):
         return self._region.begin(call)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
-        """Implements ``RunReference.rewind``."""
+        """Implement ``RunReference.rewind``."""
         return await rewind(self._region, self._journal, pid, step, force=force)
 
     async def follow(
         self, pid: PersistenceId, *, has_ended: bool, through_replacement: bool = False
     ) -> tuple[bytes, bytes]:
-        """Waits until the run has ended, and waits out any outage. A caller with less time sets a timeout.
+        """Wait until the run has ended, through any outage, and return its encoded result and rejection.
 
-        ``through_replacement``: if the run is replaced meanwhile, the caller waits for the replacement.
+        There is no time limit, so a caller that needs one sets a timeout. With ``through_replacement``, a run that is
+        replaced meanwhile is followed to the end of its replacement.
         """
         stream, waiter = str(pid), _Waiter(through_replacement=through_replacement)
         waiting = self._waiting.setdefault(stream, {})
@@ -136,11 +137,14 @@ class EndWatcher(Follower):
                 del self._waiting[stream]
 
     def ask(self, pid: PersistenceId) -> asyncio.Future[tuple[bytes, bytes] | None]:
-        """Asks once for the end of a run; ``None``: it has not ended."""
+        """Query the run's entity once.
+
+        The future gets its result and rejection, or ``None`` if the run has not ended.
+        """
         return self._region.begin(run_call(self._region, pid, RunEntity.ending))
 
     async def _wait(self, stream: str, waiter: _Waiter, within_s: float) -> None:
-        """Waits until this node is told, or the time is up."""
+        """Register with the run's owner, and wait for its notification for at most ``within_s``."""
         waiter.woken = self._loop.create_future()
         if (owner := self._region.routing.owner(self._region.shard_of(stream))) is not None:
             self._remoting.send(owner, RunFollowed(stream))
@@ -151,12 +155,12 @@ class EndWatcher(Follower):
             timer.cancel()
 
     def superseded(self, stream: str) -> None:
-        """Notifies a run's waiters that its replacement was stored here."""
+        """Notify the callers that wait for a run that this node has stored a request to replace it."""
         self._mark(stream)
         self._notify_of_replacement(stream, RunSuperseded(stream))
 
     def ended(self, stream: str, result: bytes, rejection: bytes, *, is_replaced: bool = False) -> None:
-        """Notifies a run's waiters that its end was stored here. ``is_replaced``: another run has begun."""
+        """Notify the callers that wait for a run of its end. ``is_replaced`` means that its replacement has begun."""
         self._deliver(stream, result, rejection, is_replaced=is_replaced)
         if is_replaced:
             self._notify_of_replacement(stream, SupersededRunEnded(stream, result, rejection))
@@ -165,7 +169,7 @@ class EndWatcher(Follower):
             self._remoting.send(address, RunEnded(stream, result, rejection))
 
     def _notify_of_replacement(self, stream: str, message: RunSuperseded | SupersededRunEnded) -> None:
-        """Callers on nodes of protocol version 1 are not told, and wait for the replacement."""
+        """Send ``message`` to the waiting nodes. Those of protocol version 1 get none, and wait for the replacement."""
         for address, version in self._followed.get(stream, {}).items():
             if version > 1:
                 self._remoting.send(address, message)
@@ -186,7 +190,7 @@ class EndWatcher(Follower):
             return
         if len(self._followed) < _FOLLOWED_MAX:
             self._followed.setdefault(stream, {})[peer.address] = peer.version
-        # It may have ended before.
+        # The run may have ended before this message arrived.
         self.ask(PersistenceId.parse(stream)).add_done_callback(partial(self._on_answer, stream))
 
     def _on_answer(self, stream: str, answer: asyncio.Future[tuple[bytes, bytes] | None]) -> None:

@@ -1,12 +1,15 @@
-"""History: the entity that stores one run of a workflow.
+"""The entity that stores one run of a workflow.
 
 The entity decides whether the run begins, which outcomes come next and whether the run can still be cancelled. The node
-that executes the function only proposes outcomes, and names the ones that precede them. If two nodes execute the same
-run, as after a pause, one of them learns that it is late, and nothing is stored twice.
+that executes the workflow function only proposes outcomes, together with the digest of those before them. If two nodes
+execute the same run, as after a pause, one of them gets ``StaleExecution``, and nothing is stored twice.
 
-An accepted signal or cancellation must not lose a race with the end. The entity hands it to the function's drive in the
-turn in which it accepts it, and rejects it if the function has just ended. It stores no commit and no success while a
-cancellation is pending.
+An accepted signal or cancellation must not lose a race with the run's end. So the entity passes it to the run's
+coordinator in the command that accepts it, and rejects it if the function has just ended. The entity stores neither a
+commit nor a result while a cancellation is pending.
+
+The names of the handlers and of their parameters are stored in pending messages and sent between nodes. A handler that
+is renamed keeps its stored name in ``name=``.
 """
 
 from __future__ import annotations
@@ -79,12 +82,12 @@ P = ParamSpec("P")
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 _WATCHERS_MAX: Final = 1_000
-"""Further parents find the end of a run by polling."""
+"""The most parent runs, and the most observers, that a run notifies of its end. Further parents poll it."""
 _LISTED_MAX: Final = 1_000
 _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
-"""A run that begins anew more often keeps its earlier histories for up to a sixteenth longer than ``keep``."""
+"""A run that restarts more often than this per ``keep`` keeps its earlier histories for up to a sixteenth longer."""
 
 
 class RunEntity(
@@ -105,7 +108,7 @@ class RunEntity(
     ],
     name="RunHistory",
 ):
-    """One run. Each workflow has a subclass of its own, named as the workflow is."""
+    """The stored side of one run. Each workflow has its own subclass, whose entity type has the workflow's name."""
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
@@ -125,11 +128,11 @@ class RunEntity(
         for actor, count in zip(actors, counts, strict=True):
             actor._removals = count  # noqa: SLF001
 
-    # ------------------------------------------------------------------------------------------------ asked by anybody
+    # -------------------------------------------------------------------- called by users, operators and other entities
 
     @command
     def start(self, beginning: Beginning) -> bool:
-        """Starts the run unless it has started, and returns True if it has ended.
+        """Start the run unless it has started, and return True if it has ended.
 
         Raises ``Rejected`` if it was started with other arguments.
         """
@@ -144,7 +147,7 @@ class RunEntity(
 
     @command
     def replace(self, beginning: Beginning) -> None:
-        """Restarts the run. A run in progress is cancelled first, or finishes first if it has committed."""
+        """Restart the run. A run in progress is cancelled first, or finishes first if it has committed."""
         state = self.state
         if not state.phase or state.is_over:
             self._begin(beginning)
@@ -157,7 +160,7 @@ class RunEntity(
 
     @command
     def signal(self, name: str, value: bytes, about: bytes) -> None:
-        """Stores a signal. Raises ``Rejected`` if the run has ended, or waits for a decision about something else."""
+        """Store a signal. Raises ``Rejected`` if the run has ended, or waits for this signal with another ``about``."""
         state = self.state
         self._check_under_way()
         for_next = state.next is not None
@@ -184,7 +187,7 @@ class RunEntity(
 
     @command
     def cancel(self) -> None:
-        """Cancels the run. Raises ``Rejected`` if it has ended or committed."""
+        """Cancel the run. Raises ``Rejected`` if it has ended or committed."""
         state = self.state
         self._check_under_way()
         for_next = state.next is not None
@@ -197,7 +200,7 @@ class RunEntity(
 
     @command
     def terminate(self, reason: str) -> list[str]:
-        """Ends the run without running its code. Returns the compensations that did not run, newest first."""
+        """End the run without running its code. Return the compensations that did not run, newest first."""
         self._check_under_way()
         live = self._live()
         pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
@@ -221,7 +224,11 @@ class RunEntity(
         cuts: tuple[Cut, ...] = (),
         returns_permits: bool = False,
     ) -> None:
-        """Drops all but ``keep`` outcomes of a held run, as ``rewinding`` has planned it for the history ``after``."""
+        """Drop all but the first ``keep`` outcomes of a held run, as planned by ``rewinding``.
+
+        ``began_at`` and ``after`` identify the history for which the plan was made. Raises ``Rejected`` if it has
+        changed.
+        """
         state = self.state
         self._check_under_way()
         if state.phase != Phase.HELD:
@@ -231,7 +238,7 @@ class RunEntity(
                 f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
             )
         cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
-        # Limits know an execution by its seed, so all tickets of the old seed are void, even those under way.
+        # Limits identify a history by its seed, so a new seed voids all tickets, even those still being requested.
         seed = 0
         if returns_permits:
             self._void_tickets()
@@ -244,7 +251,7 @@ class RunEntity(
 
     @command(name="go_on")
     def resume(self) -> None:
-        """Wakes the run: a timer is due, a child has ended, or an operator retries a held run."""
+        """Wake the run, because a timer is due, a child run has ended, or an operator retries a held run."""
         state = self.state
         if state.phase == Phase.HELD and state.why.startswith(TOO_LONG):
             self.emit(Progressed(0, b"", RULES, extends=True))
@@ -253,7 +260,7 @@ class RunEntity(
 
     @command
     def watch(self, parent: str) -> None:
-        """Wakes the run ``parent`` when this one has ended."""
+        """Wake the run ``parent`` when this one has ended."""
         state = self.state
         if not state.phase or state.is_over:
             self._send(parent, RunEntity.resume)
@@ -263,9 +270,10 @@ class RunEntity(
 
     @command
     def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
-        """Sends ``run_ended`` to a schedule or a limit when the run has ended, or the execution with ``seed`` has.
+        """Send ``run_ended`` to a schedule or a limit when the run ends, or when its history with ``seed`` does.
 
-        If the run goes on, a ``probe`` is answered with ``run_continues``, and ``cancel`` cancels it if possible.
+        If the run is still going, a ``probe`` is answered with ``run_continues``, and ``cancel`` cancels it if
+        possible.
         """
         if not self._is_observed(observer, seed):
             return
@@ -277,29 +285,32 @@ class RunEntity(
 
     @command
     def grant(self, observer: str, seed: int, name: str, value: bytes) -> None:
-        """Stores the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
+        """Store the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
         if self._is_observed(observer, seed):
             self._add_signal(name, value)
             self._wake()
 
     @command
     def revoke(self, name: str, value: bytes) -> None:
-        """Drops a grant that arrived after the function had stopped waiting for it."""
+        """Drop a limit's grant that arrived after the workflow function had stopped waiting for it."""
         for signal in self.state.signals:
             if (signal.name, signal.value) == (name, value):
                 self.emit(SignalConsumed(signal.number))
 
     @query
     def expirable(self, ended_us: int) -> Expiry | None:
-        """``None`` if the run that ended at this time has restarted or is gone."""
+        """Return what retention must check before it deletes the run that ended at ``ended_us``.
+
+        Return ``None`` if the run has restarted since, or is gone.
+        """
         state = self.state
         return Expiry(0, tuple(state.parents), state.removals) if self._has_ended_by(ended_us) else None
 
     @command
     def expire(self, ended_us: int, ended_parents: tuple[str, ...], removals: int | None = None) -> Expiry:
-        """Deletes the run that ended at this time, unless it has restarted or has other parents than these.
+        """Delete the run that ended at ``ended_us``, unless it has restarted or has parents beyond ``ended_parents``.
 
-        ``removals`` is the journal's count for this id, which includes this run.
+        ``removals`` is the journal's count of removals for this id, which includes this run.
         """
         if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
@@ -323,12 +334,12 @@ class RunEntity(
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
-        """The run's result and refusal, one of which is empty; ``None``: it has not ended."""
+        """Return the run's encoded result and rejection, one of which is empty, or ``None`` if it has not ended."""
         state = self.state
         self._check_exists()
         return (state.result, state.rejection) if state.is_over else None
 
-    # ----------------------------------------------------------------------------------------- asked by whoever runs it
+    # ---------------------------------------------------------------------------------- called by the run's coordinator
 
     @query(name="situation")
     def summary(self) -> HistorySummary:
@@ -336,9 +347,9 @@ class RunEntity(
 
     @command
     def advance(self, to: RunProgress) -> bool:
-        """Stores the progress of the run. Returns True if the run has more to do, although it is being passivated.
+        """Store the progress of the run. Return True if the run must be executed again after this last save.
 
-        Raises ``StaleExecution`` if another node was first.
+        Raises ``StaleExecution`` if another node has stored progress first.
         """
         # The name of the parameter is part of the stored schema.
         state, progress, now = self.state, to, to.activity
@@ -352,7 +363,7 @@ class RunEntity(
         if progress.waits != state.waits or is_waiting or (state.phase, progress.phase) == (Phase.HELD, Phase.RUNNING):
             self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us))
         if progress.again is not None and state.next is None:
-            # Whoever starts it again gives the arguments that it was started with.
+            # Keep the first digest, because a repeated ``start`` has the run's first arguments.
             self._begin(progress.again, first_digest=state.digest)
             return True
         if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
@@ -367,7 +378,7 @@ class RunEntity(
         if progress.wake_us:
             self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
         for child in progress.children:
-            # Sent with this decision, so the wake-up cannot arrive before the run rests.
+            # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
             self._send(child, RunEntity.watch, self._entity.stream)
         why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
         is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(KEEPS_INTERRUPTING))
@@ -378,7 +389,11 @@ class RunEntity(
         return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
 
     def _check_signals(self, progress: RunProgress) -> None:
-        """Raises ``StaleExecution`` if the function has heard a signal that was lost, and ``CancelledBefore``."""
+        """Check the progress against the pending signals.
+
+        Raises ``StaleExecution`` if the function has consumed a signal that was never stored. Raises
+        ``CancelledBefore`` if it would commit, return or restart although a cancellation is pending.
+        """
         state = self.state
         pending = {signal.number: signal for signal in state.signals}
         for number, checksum in zip(progress.consumed, progress.checksums, strict=False):
@@ -394,7 +409,7 @@ class RunEntity(
         state = self.state
         if progress.committed_after is not None and not state.committed:
             self.emit(Committed(progress.committed_after))
-        # An outcome may be as large as an event, and has a name beside it.
+        # One outcome with its name may be larger than an event, so the bytes are split.
         for start in range(0, len(progress.outcomes), PIECE_BYTES):
             end = start + PIECE_BYTES
             self.emit(
@@ -415,7 +430,7 @@ class RunEntity(
                     self.emit(PartsPublished(state.published, parts, from_function, marks=marks))
 
     def _end(self, progress: RunProgress) -> bool:
-        """Ends the run. True: its replacement has begun."""
+        """Emit the end of the run. Return True if a replacement was waiting and has begun."""
         for step, why in progress.not_compensated:
             self.emit(NotCompensated(step, why))
         replacement = self.state.next
@@ -431,7 +446,7 @@ class RunEntity(
         return True
 
     def _waits_about_others(self, name: str, about: bytes) -> bool:
-        """True if the run waits for signals of this type, and all of them are about something else."""
+        """Return True if the run waits for signals called ``name``, but only for some with another ``about``."""
         state = self.state
         expected = {expected for waits, expected in state.waits if waits == name}
         if not expected or not expected.isdisjoint((b"", about)):
@@ -473,7 +488,7 @@ class RunEntity(
         self._wake()
 
     def _void_tickets(self) -> None:
-        """Tells limits that the current execution has ended."""
+        """Notify the limits that observe the current history that it has ended, so that they void its tickets."""
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
@@ -482,13 +497,16 @@ class RunEntity(
         return int(self.context.new_id()[:16], 16) >> 1
 
     def _add_signal(self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False) -> None:
-        """Stores a signal, or by default a cancellation."""
+        """Store a signal and pass it to the run's coordinator. A signal without a name is a cancellation."""
         self.emit(Signalled(name, value, about, current_decision().time_us, for_next))
         if not for_next and (coordinator := self._coordinator()) is not None:
             coordinator.receive_signal(self.state.signals[-1])
 
     def _prepare_retention(self) -> str:
-        """Writes the checkpoint behind which earlier histories are removed. Returns the new history's ``parent``."""
+        """Prepare a new history for retention, and return the stream of the run that starts it, if there is one.
+
+        This may write a checkpoint, before which retention can remove the earlier histories.
+        """
         decision, keep, features = current_decision(), self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
             return ""
@@ -501,7 +519,7 @@ class RunEntity(
         return trace.causation if decision.call.key is not None and decision.call.fence is not None else ""
 
     def _delete_if_removed(self) -> None:
-        """Has retention remove the record that answering a message leaves, if the run is not there."""
+        """Delete the entity again if its run does not exist, so that retention removes the record of this command."""
         if not self.state.phase and self.__keep__ is not None:
             delete_if_possible(self)
 
@@ -519,7 +537,7 @@ class RunEntity(
             self.send(run_ended(observer, self._entity.stream, seed))
 
     def _is_observed(self, observer: str, seed: int) -> bool:
-        """Registers an observer. False: the observed execution has ended, and the observer is notified now."""
+        """Register an observer and return True. If the observed history has ended, notify it and return False."""
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
             self.send(run_ended(observer, self._entity.stream, seed))
@@ -556,7 +574,7 @@ class RunEntity(
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 
     def _check_not_ending(self, *phases: str) -> None:
-        """Raises ``Rejected`` if the function has ended in one of these phases, although that is not stored yet."""
+        """Raise ``Rejected`` if the workflow function has ended in one of ``phases``, even if that is not stored."""
         coordinator = self._coordinator()
         if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")
@@ -582,7 +600,7 @@ def _has_cancel(signals: Iterable[PendingSignal]) -> bool:
 
 
 def _in_pieces(parts: tuple[bytes, ...]) -> Iterator[tuple[bytes, ...]]:
-    """Parts as they fit into events."""
+    """Split parts into groups that each fit into one event."""
     piece: list[bytes] = []
     size = 0
     for part in parts:

@@ -32,21 +32,21 @@ class RunRow(Attachment, frozen=True):
 
 
 class LiveRun(Protocol):
-    """A run in this node's memory. It is ahead of its history."""
+    """The view that a run's entity has of the run's coordinator, which is ahead of the stored history."""
 
     is_live: bool
-    """False during its replay, and after its last save."""
+    """False while the run is being replayed, and after the coordinator's last save."""
     last_phase: str
-    """``DONE`` or ``REFUSED`` once the function and its compensations have ended; empty until then."""
+    """``DONE`` or ``REFUSED`` once the workflow function and its compensations have ended. Empty until then."""
 
     def receive_signal(self, signal: PendingSignal) -> None:
-        """Takes a signal that is not durable yet."""
+        """Queue a signal for the workflow function. The signal is not durable yet."""
         ...
 
     def activity(self) -> Activity: ...
 
     def compensations(self) -> dict[str, str]:
-        """The names of the pending compensations, by step, oldest first."""
+        """Return the names of the pending compensations by the key of their step, oldest first."""
         ...
 
 
@@ -55,7 +55,7 @@ class RunEnvironment:
     """The services that the entities of runs need from their node. The node gives it to ``Region.provide``."""
 
     live_run: Callable[[str], LiveRun | None]
-    """Returns the execution of the run with this stream, or ``None`` if the run is not being executed here."""
+    """Returns the coordinator of the run with this stream, or ``None`` if this node is not executing the run."""
     run_version: Callable[[str, int, int], int]
     """Returns the version for a new run, given the workflow's name, its version here and the caller's version."""
     has_old_owners: Callable[[], bool]

@@ -1,8 +1,10 @@
-"""The stored form of a run: its events, and the state that they add up to.
+"""The events in which a run is stored. ``state`` adds them up.
 
 Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
 reject unknown events, so new facts are ``added`` fields of existing events. Only ``Rewound`` is an event of its own: a
 node that ignored it would replay the dropped steps.
+
+An event or a field that has ``name=`` is stored under that name, which is also the one that the CLI shows.
 """
 
 from __future__ import annotations
@@ -41,11 +43,11 @@ class PendingSignal(msgspec.Struct, frozen=True):
 
     number: int
     name: str
-    """Empty: the run is to end."""
+    """The name of the signal's class. An empty name means a cancellation."""
     value: bytes
     about: bytes
     at_us: int = 0
-    """The time when it was sent; 0 if the previous release stored it."""
+    """The time when the signal was accepted, or 0 if an earlier release stored it without one."""
 
     @property
     def checksum(self) -> int:
@@ -58,82 +60,82 @@ class Attempts(msgspec.Struct, frozen=True):
     step: str
     failed: int
     interrupted: int
-    """Attempts that a restart or a fail-over cut off."""
+    """The number of attempts that a restart or a fail-over cut off."""
     running: bool
     """True if another attempt is about to start."""
     error: str
 
 
 class Began(Event):
-    """A history begins."""
+    """A new history of the run has begun: at its start, after ``run.again``, or as a replacement."""
 
     version: int
     arguments: bytes
     digest: bytes
     seed: int
     at: int
-    """The event's own sequence."""
+    """The sequence number of this event."""
     now_us: int
     rules: int = added(default=1)
     cause: bytes = added(default=b"")
-    """The context and the cause of the run, as ``causes.encode_cause`` writes them."""
+    """The trace and the origin of the call that started the run, as ``causes.encode_cause`` encodes them."""
     salted: bool = added(default=False)
-    """True if the keys of its steps include ``seed``, so that they differ from those of a removed run of this id."""
+    """True if the run's step keys include ``seed``, so that they differ from those of a removed run of this id."""
     parent: str = added(default="")
-    """The run that has started it, if the workflow has ``keep``."""
+    """The stream of the run that started this one. It is only stored if the workflow has ``keep``."""
     sent_digest: bytes = added(default=b"")
-    """Set if the caller has a higher version: the digest of ``arguments``, which may have newer parameters."""
+    """The caller's digest of ``arguments``, if its workflow has a higher version and so may have more parameters."""
     removals: int | None = added(default=None)
     """The number of runs of this id that retention had removed before, if that is known."""
     key_scope: str = added(default="")
-    """If set, ``step_key()`` uses it in place of ``at`` and the salt. See ``identity``."""
+    """If not empty, ``step_key()`` derives keys from this text instead of ``at`` and the seed. See ``identity``."""
 
 
 class Progressed(Event, name="Told"):
     """The run has made progress: new outcomes, attempts or compensations."""
 
     count: int
-    """The number of outcomes; 0: it has none, or their bytes continue in the next event."""
+    """The number of outcomes. It is 0 if the event has none, or if their bytes continue in the next event."""
     outcomes: bytes
     rules: int = added(default=1)
-    """The newest rules that the writing node knows."""
+    """The newest replay rules that the writing node knows."""
     attempts: tuple[Attempts, ...] = added(default=())
     compensations: tuple[tuple[str, str], ...] = added(default=())
-    """Steps whose pending compensation has changed, each with its name; empty: none is pending any more."""
+    """Pairs of a step's key and the name of its pending compensation. An empty name removes the compensation."""
     extends: bool = added(default=False)
     """True if an operator has allowed the history to grow by ``outcomes_max`` again."""
 
 
 class Rewound(Event):
-    """An operator has dropped the newest outcomes."""
+    """An operator has rewound the run, which drops its newest outcomes."""
 
     keep: int
-    """The number of outcomes that still count."""
+    """The number of outcomes that remain in the history."""
     signals: tuple[PendingSignal, ...]
     """Signals among the dropped outcomes. They are pending again, under new numbers."""
     cuts: tuple[Cut, ...] = added(default=())
-    """The channels that lose parts."""
+    """The offset at which each affected channel loses its parts."""
     seed: int = added(default=0)
-    """Not 0 if the run returns its permits: the seed under which it asks for them from now on."""
+    """The seed under which the run requests permits from here on, or 0 if the rewind returns no permits."""
 
 
 class Committed(Event):
-    """The run has committed: there is no way back."""
+    """The workflow function has called ``run.commit()``, so the run cannot be cancelled or compensated."""
 
     after: int = added(default=-1)
-    """The number of outcomes before the commit; -1: unknown."""
+    """The number of outcomes before the commit, or -1 if an earlier release stored the event."""
 
 
 class Superseded(Event):
-    """The run is to restart with other arguments when it has ended."""
+    """``replace`` was called: the run restarts with these arguments when its current history has ended."""
 
     version: int
     arguments: bytes
     digest: bytes
     repeated: bool = added(default=False)
-    """True if it takes the place of an earlier replacement that has not begun."""
+    """True if this request overrides an earlier replacement that has not begun."""
     cause: bytes = added(default=b"")
-    """The ``cause`` of the replacement."""
+    """The value of ``Began.cause`` for the replacement."""
 
 
 class Signalled(Event):
@@ -148,46 +150,53 @@ class Signalled(Event):
 
 
 class SignalConsumed(Event, name="Heard"):
-    """The function has consumed a signal, or (with number 0) another run has asked to be woken at the end."""
+    """The workflow function has consumed a signal. With ``number`` 0, the event registers a watcher or an observer."""
 
     number: int
     watcher: str = added(default="")
     observer: str = added(default="")
-    """A schedule or a limit that is notified of the end."""
+    """The stream of a schedule or a limit that is to be notified of the run's end."""
     seed: int = added(default=0)
-    """Not 0 if the observer is also notified when the run begins anew."""
+    """If not 0, the observer is also notified when the history with this seed ends and the run restarts."""
 
 
 class Waits(Event):
-    """The run waits for these signals."""
+    """The set of signals that the run waits for has changed, or the run has begun or ceased to wait."""
 
     signals: tuple[tuple[str, bytes], ...]
     is_waiting: bool = field(name="rests")
-    """True if the run does nothing but wait."""
+    """True if the run does nothing but wait, so that it can be passivated."""
     waiting_for: tuple[str, ...] = added(default=())
-    """The signals, runs and timer that it waits for, for people."""
+    """Readable descriptions of the signals, runs and timer that the run waits for."""
     step: str = added(default="")
     wake_us: int = added(default=0)
 
 
 class PartsPublished(Event, name="Published"):
-    """The run has published parts before its end."""
+    """The run has published parts of its streamed output."""
 
     first: int
     """The offset of the first part."""
     parts: tuple[bytes, ...]
     from_function: int = field(name="said")
-    """The number of parts from the body itself, which publishes them again when it is replayed."""
+    """How many of the parts come from the workflow function itself, which publishes them again on replay."""
     channel: str = added(default="")
-    """If set, ``parts`` and ``from_function`` are empty and the next two fields replace them, so older nodes skip the parts."""
+    """The name of the channel, or an empty string for the default channel.
+
+    A named channel uses the next two fields instead of ``parts`` and ``from_function``, so that nodes that know no
+    channels skip its parts.
+    """
     channel_parts: tuple[bytes, ...] = added(default=())
     channel_from_function: int = added(default=0, name="channel_said")
     marks: tuple[Mark, ...] = added(default=())
-    """They also cover the next events if the parts did not fit into this one."""
+    """The outcomes on which the parts depend, for rewinds.
+
+    If the parts span several events, the first has all marks.
+    """
 
 
 class RunHeld(Event, name="Held"):
-    """The run cannot continue with this code."""
+    """The run is held, because it cannot continue with the current code."""
 
     why: str
     step: str = added(default="")

@@ -1,16 +1,17 @@
-"""Execution: one run's workflow function (its "body") in memory, and the delivery of outcomes to it.
+"""Executes one run's workflow function in memory, and delivers outcomes to it.
 
-The function runs until all its tasks wait. The calls, functions and signals that it has asked for by then are its
+The function runs until all its tasks wait. The calls, functions and signals that it has requested by then are its
 **steps**, identified by name and occurrence. Outcomes are delivered one at a time, in the journal's order, and after
 each the function runs until it waits again. So a replay reaches the same point. If the history does not match the code,
 ``NonDeterminismError`` is raised before any new step starts.
 
-**The gate.** The function runs ahead of the journal. A step *rests on* the outcomes that must be stored before it
-begins: all those that could turn out differently a second time. An entity command returns the same reply under the same
-key. So its outcome need not be stored first, if no other outcome could have come in its place and the function has not
-read the clock since. A run that is a sequence of commands therefore stores them all at its end.
+**Running ahead of the journal.** A step *depends on* the outcomes that must be stored before it starts: all those that
+could turn out differently a second time. An entity command returns the same reply under the same key. So its outcome
+need not be stored first, provided that no other outcome could have come in its place and the function has not read the
+clock since. A run that is a sequence of commands therefore stores them all at its end. ``coordinator`` explains how a
+new owner catches up with such commands after a fail-over.
 
-Pure: it receives the time, and starts no step itself.
+This module is pure: it receives the time, and starts no step itself.
 """
 
 from __future__ import annotations
@@ -60,19 +61,21 @@ __all__ = [
 T = TypeVar("T")
 
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
-_NONE: Final = Encoding(None, "the end of a relay")
+_NONE: Final = Encoding(None, "the end of forwarding")
 
 
 class Follower(ABC):
-    """A context in which a run can be awaited: outside of entities, or in another workflow function."""
+    """A call target that can wait for the end of a run: a node, a client, or the execution of another run."""
 
     @abstractmethod
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        """Waits until the run has ended; its result and its refusal, one of which is empty. ``has_ended`` may be
-        wrongly false."""
+        """Wait until the run has ended, and return its encoded result and rejection, one of which is empty.
+
+        ``has_ended`` is a hint: it may be False although the run has ended.
+        """
 
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
-        """Starts the run if ``start`` is given, and waits for its result. Raises its rejection."""
+        """Start the run if ``start`` is given, and return its result or raise its rejection."""
         has_ended = start is None or await start
         result, rejection = await self.follow(pid, has_ended=has_ended)
         if rejection:
@@ -81,11 +84,11 @@ class Follower(ABC):
 
 
 class NonDeterminismError(Exception):
-    """A non-determinism error: the history does not match the code. The text names the difference."""
+    """The stored history does not match the workflow's code. The message names the difference."""
 
 
 class Closed(BaseException):
-    """The execution was dropped from memory, so its cleanup code has no effect."""
+    """Raised when cleanup code requests a step after its execution has left memory, so that it has no effect."""
 
 
 class Returned(msgspec.Struct, frozen=True):
@@ -107,7 +110,7 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The run restarts with these arguments and a new history."""
+    """The workflow function has called ``run.again``: the run restarts with these arguments and a new history."""
 
     again: Any
 
@@ -135,7 +138,7 @@ class FunctionExecution(Follower):
         trace: Trace = NO_TRACE,
         is_replaying: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``name`` is that of the run, ``now_us`` the time when it has begun, ``rules`` its replay rules."""
+        """``name`` is the run's stream, ``now_us`` the time at which it began, and ``rules`` are its replay rules."""
         self.name = name
         self.rules = rules
         self.loop = DeterministicLoop(self, name, rules)
@@ -143,26 +146,26 @@ class FunctionExecution(Follower):
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
         self.outcome_count = 0
-        """The number of outcomes that it was told."""
+        """The number of outcomes that were delivered to the workflow function."""
         self.depends_on = 0
-        """The number of outcomes that have to be stored before anything new begins."""
+        """The number of outcomes that must be stored before the next requested step starts."""
         self.committed = False
-        """True once there is no way back. Steps that begin from then on need that to be stored."""
+        """True once the function has called ``run.commit()``. Later steps start only when the commit is stored."""
         self.committed_after = 0
-        """The number of outcomes that it was told before that."""
+        """The number of outcomes that were delivered before the commit."""
         self.ending: Ending | None = None
         self.winds_up_since: int | None = None
-        """The number of outcomes when the function was first cancelled, or ended."""
+        """The outcome count at which the function was first cancelled or ended, or ``None`` before that."""
         self.last_step: Step[Any] | None = None
-        """The step that the body has heard of last, or has waited for when it was cut off; no undo."""
+        """The step that the function last received or waited for, to show in its status. It is never a compensation."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
         """The steps that have no outcome, except for abandoned waits."""
         self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
-        """The open waits by signal and ``about``, each with its place in the order of all waits."""
+        """The open waits by signal name and ``about``. Each has a number that orders all waits by age."""
         self.waits_changes = 0
-        """Grows whenever ``waits`` changes."""
+        """A counter that grows whenever ``waits`` changes."""
         self.started: dict[PersistenceId, Step[Any]] = {}
-        """The runs that this one has started."""
+        """The child runs that this run has started, each with the step that started it."""
         self.compensations = Compensations()
         self.defect: BaseException | None = None
         """The newest error that would hold the run if nothing caught it."""
@@ -170,27 +173,35 @@ class FunctionExecution(Follower):
         """Called with each part that the function publishes, and its channel."""
         self.is_closed = False
         self.function: Callable[..., Any] | None = None
-        """The workflow function."""
+        """The workflow function that this execution runs."""
         self.handle: object = None
         """The ``Run`` that the function was given."""
         self.seed = 0
-        """The seed of that ``Run``. It tells this execution from those before an ``again`` or a ``replace``."""
+        """The seed of the run's current history. ``again``, ``replace`` and some rewinds change it."""
         self.attached: dict[object, object] = {}
         """State that limits and agents keep for this execution."""
         self.on_rewind: list[Callable[[], None]] = []
         """Called on the function's loop when a rewind has returned all permits and changed ``seed``."""
         self.suspended: set[object] = set()
-        """The ``scopes`` that wait for their permit again. Their steps must not begin."""
+        """The blocks under a limit (see ``scopes``) that wait for a new permit after a rewind.
+
+        Their steps must wait.
+        """
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
-        """Their digests. The previous release gave signals to such waits, and its histories must replay."""
+        """The digests of abandoned waits.
+
+        An earlier release gave signals to such waits, and its histories must replay.
+        """
         self._counts: dict[str, int] = {}
         self._claim: Compensation | None = None
-        """The compensation for the step that begins next."""
+        """The compensation that ``run.do`` has registered for the next step to be requested."""
         self._defect_at = -1
         self._is_cancelled_late = False
-        """True if a cancellation came after the function had ended, while its tasks and compensations wound up."""
+        """True if a cancellation arrived after the function had ended, while its tasks and compensations were
+        finishing.
+        """
         self._trace = trace
         self._context = Context()
         self._context.run(ambient.set, trace)
@@ -200,17 +211,17 @@ class FunctionExecution(Follower):
 
     @cached_property
     def memory(self) -> Memory:
-        """Finds the function's data, for steps that get live objects."""
+        """The inspector of the workflow function's data, for steps that get live objects instead of copies."""
         return Memory(self.function)
 
     @cached_property
     def _matcher(self) -> Matcher:
         return Matcher()
 
-    # ------------------------------------------------------------------------------------------------- what it is told
+    # ---------------------------------------------------------------------------------------- called by the coordinator
 
     def run(self, coroutine: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
-        """Runs the function until it waits. ``cancelled``: the run is cancelled already, so nothing starts."""
+        """Run the workflow function until it waits. If the run is ``cancelled`` already, none of its code runs."""
         self._main = self.loop.create_task(coroutine, context=self._context.copy())
         self._main.add_done_callback(self._returned, context=self._context.copy())
         if cancelled:
@@ -219,7 +230,10 @@ class FunctionExecution(Follower):
         self._run_until_waiting()
 
     def deliver(self, outcome: StepOutcome, *, runs: bool = True) -> None:
-        """Delivers one outcome, and runs the function until it waits. Raises ``NonDeterminismError`` for an unexpected outcome."""
+        """Deliver one outcome and, if ``runs`` is set, run the workflow function until it waits again.
+
+        Raises ``NonDeterminismError`` if the function does not expect this outcome.
+        """
         loop, main = self.loop, self._main
         assert main is not None
         self.outcome_count += 1
@@ -252,23 +266,23 @@ class FunctionExecution(Follower):
             self._run_until_waiting()
 
     def suppose(self, step: Step[Any], value: object) -> None:
-        """Gives a step a result that it never had. Only for an execution that is thrown away afterwards."""
+        """Give a step a made-up result. Only the throw-away executions of ``defects`` use this."""
         del self.open[step.name, step.number]
         step.future.set_result(value)
         self._run_until_waiting()
 
     def asked(self) -> list[Step[Any]]:
-        """The steps that it has asked for since the last time, and that have no outcome."""
+        """Return the steps that the function has requested since the last call, and that have no outcome."""
         asked, self._asked = self._asked, []
         return [step for step in asked if step.outcome is None]
 
     def abandoned(self) -> list[Step[Any]]:
-        """The steps other than waits that it has abandoned since the last time, and that have no outcome."""
+        """Return the unfinished steps that the function has abandoned since the last call, except waits for signals."""
         abandoned, self._abandoned = self._abandoned, []
         return [step for step in abandoned if step.outcome is None]
 
     def close(self) -> None:
-        """Drops the execution from memory."""
+        """Drop the execution from memory."""
         self.is_closed = True
         self.on_publish = _nothing
         self.loop.drop()
@@ -279,7 +293,7 @@ class FunctionExecution(Follower):
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
-        """True if something else could have been told in place of the newest outcome."""
+        """Return True if another step or a timer could have ended in place of the newest outcome."""
         return bool(self.open) or self.loop.next_timer_us is not None
 
     def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
@@ -323,7 +337,7 @@ class FunctionExecution(Follower):
         self.waits_changes += 1
 
     def mismatch(self, difference: str) -> NonDeterminismError:
-        """The error for a history that the function does not follow. An error of the function may be the cause."""
+        """Return the error for a history that the function does not follow. It names a bug that may be the cause."""
         if isinstance(self.ending, Failed):
             return NonDeterminismError(
                 f"The replay failed before the end of the history: {located_error_text(self.ending.error)}"
@@ -344,28 +358,28 @@ class FunctionExecution(Follower):
     def _run_until_waiting(self) -> None:
         try:
             self.loop.run_until_waiting()
-        except Exception as error:  # noqa: BLE001 - a callback that the body has added to a future, say
+        except Exception as error:  # noqa: BLE001 - for example from a callback that the function has added to a future
             self.ending = Failed(error)
 
-    # ----------------------------------------------------------------------------------------------- what the body does
+    # ---------------------------------------------------------------------------------- called by the workflow function
 
     def look_at_clock(self) -> None:
-        """Notes that the function has read the time, so its next steps may depend on it."""
+        """Note that the function has read the time, so its next steps may depend on it."""
         self.depends_on = self.outcome_count
 
     def check_place(self, call: str) -> None:
-        """Raises ``RuntimeError`` unless the workflow function is the caller."""
+        """Raise ``RuntimeError`` unless the caller is this execution's workflow function."""
         if function_loop() is not self.loop:
             raise _misplaced(call)
 
     def publish(self, part: bytes, channel: str) -> None:
-        """Takes a part that the function has given to ``actorkit.publish``."""
-        # Earlier rules dropped such parts. A replay counts the stored parts, so it would take others for these.
+        """Publish a part that the workflow function has passed to ``actorkit.publish``."""
+        # Earlier rules dropped such parts. A replay skips as many parts as are stored, so it would skip the wrong ones.
         if self.rules > 2:
             self.on_publish(part, channel)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """Registers an entity call as a step. The future gets its reply or its rejection."""
+        """Register an entity call as a step. The future gets its reply or its rejection."""
         if self.is_closed:
             call.close()
             raise Closed
@@ -384,7 +398,7 @@ class FunctionExecution(Follower):
         return step.future
 
     def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
-        """Registers a step that the function awaits from now on."""
+        """Register a step that the workflow function requests, and return it. The coordinator starts it later."""
         if self.is_closed:
             raise Closed
         loop = self.loop
@@ -428,13 +442,13 @@ class FunctionExecution(Follower):
             self.defect, self._defect_at = defect, self.outcome_count
 
     async def forward_parts(self, pid: PersistenceId, channel: str, into: str) -> None:
-        """Publishes the parts of another run until that run has ended."""
+        """Republish the parts of the run ``pid`` in this run, until that run has ended."""
         await self.begin_step(
             f"{pid} relayed", f"{channel}\n{into}".encode(), PartForwarding(pid, channel, into), _NONE
         ).future
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        """Waits for the end of another run."""
+        """Wait for the end of another run."""
         ending: tuple[bytes, bytes] = await self.begin_step(
             f"{pid} ends", b"", ChildWait(pid, has_ended), _ENDING
         ).future
@@ -454,7 +468,7 @@ class FunctionExecution(Follower):
             raise
 
     async def do(self, call: Coroutine[Any, Any, T], undo: Any) -> T:
-        """A step that ``undo`` compensates if the run fails or the function never gets its result."""
+        """Await the step ``call``. ``undo`` compensates it if the run fails or the function never gets its result."""
         entry = Compensation(undo)
         if self.committed:
             call.close()
@@ -469,15 +483,15 @@ class FunctionExecution(Follower):
         return result
 
     def commit(self) -> None:
-        """Drops the compensations so far, and prevents cancellation."""
+        """Drop the compensations of the finished steps, and make the run uncancellable."""
         if not self.committed:
             self.committed, self.committed_after = True, self.outcome_count
         self.compensations.keep_taken()
 
-    # ------------------------------------------------------------------------------------------------------ how it ends
+    # ----------------------------------------------------------------------------------------------------------- ending
 
     def _returned(self, main: asyncio.Task[Any]) -> None:
-        """Takes the body's ending, and winds up the tasks and undos that it leaves behind."""
+        """Record how the workflow function has ended, and wind up the tasks and compensations that it leaves behind."""
         if self.is_closed:
             return
         error = CancelledError() if main.cancelled() else main.exception()
@@ -519,13 +533,14 @@ class FunctionExecution(Follower):
         if not self.is_closed:
             error = None if unwinding.cancelled() else unwinding.exception()
             if error is None and self._is_cancelled_late and not isinstance(ending, FunctionRejected):
-                # The function had ended and could not hear the cancellation, but its caller was promised one.
+                # The function had ended before the cancellation reached it, but the entity has accepted the
+                # cancellation.
                 self._conclude(FunctionRejected(RunCancelled("the run was cancelled")))
             else:
                 self.ending = ending if error is None else Failed(error)
 
     async def _unwind(self, *, compensate_all: bool) -> None:
-        """Cancels what still runs, and undoes what has come to nothing, the newest first."""
+        """Cancel the remaining tasks, and run the compensations that are due, newest first."""
         loop = self.loop
         left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
         for task in left:
@@ -556,13 +571,13 @@ def _misplaced(call: str) -> RuntimeError:
 
 
 def current_execution() -> FunctionExecution | None:
-    """The execution whose body runs here, if one does."""
+    """Return the execution of the workflow function that is running, or ``None`` outside of one."""
     loop = function_loop()
     return None if loop is None else loop.owner  # type: ignore[return-value]
 
 
 def _rejection_of(error: BaseException) -> Rejected | None:
-    """The refusal that an error of the body stands for; ``None``: it is no refusal."""
+    """Return the rejection that an error of the workflow function stands for, or ``None`` if the error is a bug."""
     errors = [as_rejection(each) for each in leaves(error)]
     for each in errors:
         if not isinstance(each, Rejected | TimeoutError | CancelledError):
@@ -578,7 +593,7 @@ def _is_defect(error: BaseException) -> bool:
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The errors in an exception group, or the error itself."""
+    """Yield the errors in an exception group, recursively, or else the error itself."""
     if isinstance(error, BaseExceptionGroup):
         for each in cast("BaseExceptionGroup[BaseException]", error).exceptions:
             yield from leaves(each)

@@ -1,4 +1,4 @@
-"""Tells the errors of a step that no retry can cure from those that may pass. Pure."""
+"""Distinguishes the errors of a step that no retry can cure from transient ones. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from actorkit.errors import (
 __all__ = ["KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
-"""How the reason begins for which such a run is held. A node that acquires the run's shard does not retry it."""
+"""The prefix of the reason why a run with such a step is held.
+
+A node that acquires the run's shard does not retry it.
+"""
 
 _PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, InvalidId)
 # Only the text of a handler's failure travels between nodes.
@@ -29,12 +32,12 @@ _CAUSES_MAX: Final = 1_000
 
 
 def mark_permanent(error: BaseException) -> None:
-    """Marks an error whose class does not say so, such as the ``TypeError`` for a part that is too large."""
+    """Mark an error as incurable although its class is not, such as the ``TypeError`` for a part that is too large."""
     setattr(error, _MARK, True)
 
 
 def permanent_cause(error: BaseException) -> BaseException | None:
-    """Returns the error that makes a retry useless: ``error``, an explicit cause of it, or a member of its group."""
+    """Return the error that makes a retry useless: ``error``, an explicit cause of it, or a member of its group."""
     errors = [error]
     for each in errors:
         if isinstance(each, _PERMANENT) or _MARK in vars(each):

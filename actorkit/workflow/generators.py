@@ -17,7 +17,7 @@ AnyGenerator: TypeAlias = AsyncGenerator[Any, Any]
 
 
 class _Collector:
-    """Knows whether the garbage collector is running."""
+    """Tracks whether the garbage collector is running."""
 
     is_running = False
 
@@ -33,21 +33,24 @@ class Generators:
 
     def __init__(self) -> None:
         self.close: Callable[[AnyGenerator], bool] | None = None
-        """Starts closing a generator, or returns False if this is no time for it. ``None``: nothing is closed."""
+        """Starts closing a generator, and returns False if the workflow's loop is not running.
+
+        ``None`` closes nothing.
+        """
         self._started: dict[int, Callable[[], AnyGenerator | None]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._started)
 
     def started(self, generator: AnyGenerator) -> None:
-        """The ``firstiter`` hook."""
+        """Record a generator at its first iteration. This is the ``firstiter`` hook of ``sys.set_asyncgen_hooks``."""
         if _Collector.note not in gc.callbacks:
             gc.callbacks.append(_Collector.note)
         self._started.pop(id(generator), None)
         self._started[id(generator)] = ref(generator)
 
     def dropped(self, generator: AnyGenerator) -> None:
-        """The ``finalizer`` hook."""
+        """Close an unreferenced generator, or keep it until the run ends. This is the ``finalizer`` hook."""
         if self.close is None:
             return
         # The collector runs at other points in a replay, so a generator that it finds is kept until the run ends.
@@ -55,6 +58,6 @@ class Generators:
             self._started[id(generator)] = lambda: generator
 
     def take_all(self) -> list[AnyGenerator]:
-        """Returns the generators that still exist, and forgets them."""
+        """Return the generators that still exist, and forget them."""
         started, self._started = self._started, {}
         return [generator for get in started.values() if (generator := get()) is not None]

@@ -1,7 +1,7 @@
-"""Grace: keeps a shard on this node until its running steps have finished and their results are stored.
+"""Keeps a shard on this node until its running steps have finished and their results are stored.
 
-A shard that is to leave, because it is handed off or the node stops, goes on serving calls, but its runs start no step
-function. When the grace period is over, the functions that still run are cancelled, which is not their failure.
+A shard is *leaving* when it is to be handed off or its node stops. It still serves calls, but its runs start no step
+function. When the grace period is over, the functions that still run are cancelled, which does not count as a failure.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ __all__ = ["Grace", "RunSteps"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _STORE_S: Final = 2.0
-"""How long a shard waits for the journal once no step runs any more."""
+"""How long a leaving shard waits for results to be stored, after its last step has stopped."""
 _POLL_S: Final = 0.005
 _SHOWN_MAX: Final = 20
 
 
 class RunSteps(Protocol):
-    """The steps of one run."""
+    """The view that ``Grace`` has of one run's ``StepDispatcher``."""
 
     running: int
-    """The number of step functions that are under way."""
+    """The number of the run's step functions that are running."""
     flushes: int
-    """The number of saves that the shard has to wait for."""
+    """The number of unfinished saves that the shard must wait for before it leaves."""
 
     def flush(self) -> None:
-        """Stores the results of finished step functions, if there are any."""
+        """Store the results of finished step functions, if there are any."""
 
     def interrupt(self) -> list[str]:
-        """Cancels the running step functions, and returns their names."""
+        """Cancel the running step functions, and return their names."""
         ...
 
     def start_deferred(self) -> None:
-        """Starts the step functions that have waited because the shard was to leave."""
+        """Start the step functions that were deferred because the shard was leaving."""
 
 
 @dataclass(slots=True)
@@ -51,17 +51,17 @@ class _Departure:
 
 
 class Grace:
-    """The runs of one node by shard, and the shards that are to leave."""
+    """Tracks the grace periods of this node's leaving shards."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, period_s: float) -> None:
         self._loop = loop
         self._period_s = period_s
         self.runs: dict[int, dict[RunSteps, None]] = {}
-        """Each run enters itself here, and removes itself."""
+        """The dispatchers of the runs in memory, by shard. Each dispatcher adds and removes itself."""
         self.leaving: dict[int, _Departure] = {}
 
     def is_over(self, shard: int) -> bool:
-        """Begins the shard's grace period unless it has begun. True: the shard may leave."""
+        """Return True if the shard may leave. The first call begins its grace period."""
         runs, now_s = self.runs.get(shard), self._loop.time()
         if not runs:
             return True
@@ -85,12 +85,12 @@ class Grace:
         return not storing or now_s >= departure.stored_by_s
 
     def call_off(self, shard: int) -> None:
-        """Ends the grace period of a shard that stays after all, or has left."""
+        """End the grace period of a shard that has left, or that stays on this node after all."""
         if self.leaving.pop(shard, None) is not None:
             for run in list(self.runs.get(shard, ())):
                 run.start_deferred()
 
     async def finish(self) -> None:
-        """Returns when all shards may leave."""
+        """Wait until the grace periods of all shards are over."""
         while [shard for shard in list(self.runs) if not self.is_over(shard)]:
             await asyncio.sleep(_POLL_S)

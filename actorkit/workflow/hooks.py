@@ -33,7 +33,7 @@ class StepHook:
     """A function marked with `@step_hook`."""
 
     def remove(self) -> None:
-        """Removes the hook, for example at the end of a test. Attempts that have begun still leave through it."""
+        """Remove the hook, for example at the end of a test. Attempts that have begun still leave through it."""
         hooks.pop(self, None)
 
 
@@ -42,7 +42,7 @@ hooks: Final[dict[StepHook, tuple[bool, Callable[[StepAttempt], Any]]]] = {}
 
 
 def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[None]], /) -> StepHook:
-    """Runs a generator around each attempt of every step in this process.
+    """Run a generator around each attempt of every step in this process.
 
     ::
 
@@ -83,7 +83,7 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
 
 
 def call_with_hooks(attempt: Attempt, function: Callable[[], T]) -> T:
-    """Calls the function of a ``def`` step inside the plain hooks."""
+    """Call the function of a ``def`` step inside the ``def`` hooks."""
     with ExitStack() as stack:
         for manager in _managers(attempt, are_async=False):
             stack.enter_context(manager)
@@ -96,7 +96,7 @@ def call_with_hooks(attempt: Attempt, function: Callable[[], T]) -> T:
 
 
 async def await_with_hooks(attempt: Attempt, begin: Callable[[], Awaitable[T]], *, has_thread: bool) -> T:
-    """Awaits an attempt inside the async hooks, and inside the plain ones unless it has a thread for those."""
+    """Await an attempt inside the ``async`` hooks, and inside the ``def`` hooks unless its thread runs those."""
     async with AsyncExitStack() as stack:
         for manager in _managers(attempt, are_async=True):
             await stack.enter_async_context(manager)

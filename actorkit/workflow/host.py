@@ -1,7 +1,7 @@
-"""Runner: executes the runs whose histories are in this node's shards.
+"""Executes the runs whose entities are in this node's shards.
 
-A run is activated when it starts, gets a signal or has a due timer, and when this node acquires its shard. There is no
-election: the shard's owner executes the run. If two nodes do, the history stores the outcomes of only one.
+A run comes into execution when it starts, gets a signal or has a due timer, and when this node acquires its shard.
+There is no election: the shard's owner executes the run. If two nodes do, the entity stores the outcomes of only one.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _PAGE: Final = 1_000
 _POLL_S: Final = 1.0
-"""Outcomes that could be stored later are stored after this time, so that others see how far runs are."""
+"""The interval at which runs save progress that no step waits for, so that observers see how far they are."""
 _THREADS_END_S: Final = 2.0
 """How long the threads of cancelled steps get to end before their dependencies close."""
 _codec: Final = entity_type_of(RunEntity).codec
 
 
 class RunHost:
-    """The runs that this process is executing."""
+    """Decides which runs this node executes, gives each a ``RunCoordinator``, and limits their number."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class RunHost:
         self.ends = EndWatcher(region, remoting, self._streamer)
         """The target of references to runs. It waits for their results and reads their parts."""
         self.begun = 0
-        """The number of drives that there have been."""
+        """The number of coordinators that this host has created."""
         self.settings = settings
         self.loop = asyncio.get_running_loop()
         self._stalls = stall_watch(self.loop)
@@ -99,16 +99,16 @@ class RunHost:
         )
         self._coordinators: dict[str, RunCoordinator] = {}
         self._idle: set[str] = set()
-        """The runs in memory that only wait for other runs."""
+        """The runs in memory that only wait for other runs. They do not count against ``runs_max``."""
         self._waiting: OrderedDict[str, None] = OrderedDict()
         """The waiting runs whose entity may still be in memory, oldest first."""
         self._unread: dict[int, None] = {}
-        """Shards whose active runs have not been looked for."""
+        """The shards whose active runs still have to be read from the journal."""
         self._has_unread = asyncio.Event()
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_polling = False
-        """True while ``_poll`` is scheduled: as long as any run is under way here."""
+        """True while ``_poll`` is scheduled, which it is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
         region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners))
@@ -120,7 +120,7 @@ class RunHost:
         )
 
     def start(self) -> None:
-        """Starts activating the runs of this node's shards."""
+        """Start the task that finds and executes the active runs of this node's shards."""
         self._begin_task(self._execute_active_runs())
 
     def _poll(self) -> None:
@@ -135,14 +135,14 @@ class RunHost:
             self.loop.call_later(_POLL_S, self._poll)
 
     def drop(self) -> None:
-        """Leaves all runs as they are. The next owners of their shards continue them."""
+        """Remove all runs from memory without saving. The next owners of their shards continue them."""
         self._closed = True
         for coordinator in list(self._coordinators.values()):
             coordinator.close(cancel=False)
         self.services.parking.close()
 
     async def close(self) -> None:
-        """Gives running steps their grace period. Then drops all runs, and ends what still runs for them."""
+        """Give running steps their grace period. Then drop all runs, cancel their tasks and close the dependencies."""
         self._closed = True
         try:
             await self.services.grace.finish()
@@ -175,16 +175,16 @@ class RunHost:
         return len(self._coordinators)
 
     def live_run(self, stream: str) -> RunCoordinator | None:
-        """The run, if it is being executed or replayed here."""
+        """Return the coordinator of a run that this node is executing or replaying, or else ``None``."""
         return self._coordinators.get(stream)
 
-    # ------------------------------------------------------------------------------------------------ what is to go on
+    # ------------------------------------------------------------------------------------- choosing the runs to execute
 
     def _served(self, shard: Shard) -> None:
-        """Looks for unfinished runs in a shard that this node has acquired."""
+        """Look for unfinished runs in a shard that this node has acquired."""
         for coordinator in list(self._coordinators.values()):
             if coordinator.shard is shard:
-                # The epoch was raised: of what was stored in doubt, ``_committed`` is never told.
+                # The epoch was raised, and ``_committed`` is never called for appends that were in doubt.
                 coordinator.verify_history()
         self._look_for_runs(shard)
 
@@ -193,14 +193,14 @@ class RunHost:
         self._has_unread.set()
 
     def evicted(self, shard: Shard) -> None:
-        """Drops the shard's runs. Its next owner continues them."""
+        """Discard the executions of a lost shard's runs. The shard's next owner continues them."""
         for coordinator in list(self._coordinators.values()):
             if coordinator.shard is shard:
                 coordinator.start_over()
         self.services.grace.call_off(shard.number)
 
     def _committed(self, append: Append, _: Appended) -> None:
-        """Acts on what a run's history has stored: its end, a signal, or a wake-up."""
+        """React to a commit of a run's entity: start or close the run's coordinator, and notify waiting callers."""
         note, stream = append.run, append.stream
         if note is None:
             return
@@ -212,7 +212,7 @@ class RunHost:
         events = {event.type: event for event in append.events}
         coordinator = self._coordinators.get(stream)
         if Began.event_name in events and (append.expected or self._is_full):
-            # It will be read from the journal, although none of its steps can have begun.
+            # The run will be replayed from the journal, although none of its steps can have begun.
             self.services.note_alive(stream, self.region.shards[append.shard].tenure)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
             self.ends.superseded(stream)
@@ -233,7 +233,7 @@ class RunHost:
             coordinator.is_wanted = note.phase == Phase.RUNNING
 
     def _note_waiting(self, stream: str) -> None:
-        """Notes a run that has begun to wait, and passivates the longest waiting one if there are too many."""
+        """Record that a run has begun to wait. If too many wait in memory, passivate the entity of the oldest."""
         if len(self._waiting) >= max(self.settings.waiting_in_memory_max, 1):
             oldest, _ = self._waiting.popitem(last=False)
             entity = self.region.memory.here.get(PersistenceId.parse(oldest))
@@ -242,17 +242,17 @@ class RunHost:
         self._waiting[stream] = None
 
     def _execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
-        """Continues a run unless it is active; from ``began`` if nothing else has happened yet."""
+        """Create a coordinator for a run that has none. With ``began``, the run is new and needs no replay."""
         if self._closed or stream in self._coordinators:
             return
         shard = self.region.shard_of(stream)
         if not shard.direct:
             if shard.epoch:
-                # It is being handed off, which may yet come to nothing, or its epoch is raised.
+                # The shard's epoch is being raised, or it is being handed off, which may still be called off.
                 self._execute_later(stream, AGAIN_S, signals_after)
             return
         if self._is_full:
-            # It stands in the journal as active, where it is found when there is room.
+            # The journal lists the run as active, so it is found again when there is room.
             self._look_for_runs(shard)
             return
         pid = PersistenceId.parse(stream)
@@ -270,16 +270,16 @@ class RunHost:
         coordinator.begin(began, signals_after)
 
     def _execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
-        """Replays a run from the journal, after a short delay."""
+        """Replay a run from the journal, after a short delay."""
         self.loop.call_later(after_s, self._execute, stream, None, signals_after)
 
     def _tail(self, stream: str, channel: str) -> Tail | None:
-        """The parts that a run has published in a channel and not stored; ``None``: there are none here."""
+        """Return the unstored parts of a run's channel, or ``None`` if this node has none."""
         coordinator = self._coordinators.get(stream)
         return None if coordinator is None else coordinator.channels.tails.get(channel)
 
     def _left(self, stream: str) -> None:
-        """Frees the slot of a run that is no longer active here."""
+        """Forget a run whose coordinator has closed, which makes room for another run."""
         self._coordinators.pop(stream, None)
         self._idle.discard(stream)
         if not self._is_full:
@@ -298,7 +298,7 @@ class RunHost:
         return len(self._coordinators) - len(self._idle) >= self.settings.runs_max
 
     async def _execute_active_runs(self) -> None:
-        """Looks for runs in the shards that have come here, as far as there is room for them."""
+        """Read the active runs of newly acquired shards from the journal, and execute them as room allows."""
         while True:
             await self._has_unread.wait()
             self._has_unread.clear()

@@ -1,6 +1,6 @@
-"""What identifies a run's history to the outside: the keys of its steps, and the seed of its ids. Pure.
+"""Derives the idempotency keys of a run's steps, and the seed of its ids. Pure.
 
-Neither may rest on anything that a restore loses, such as a random number, a time, or the number of events that an
+Neither may depend on anything that a restore loses, such as a random number, a time, or the number of events that an
 earlier history took. They follow from the run's id, from how often retention has removed that id, and from the chain of
 ``again`` and ``replace`` that led to the history.
 
@@ -18,27 +18,28 @@ __all__ = ["first_seed", "key_scope", "next_seed", "scopes_of"]
 
 
 def first_seed(journal: str, stream: str, removals: int) -> int:
-    """The seed of a run's first history. The journal's identity keeps others from computing the run's ids."""
+    """Return the seed of a run's first history. The journal's identity keeps outsiders from computing the run's ids."""
     return _seed(f"{journal}\n{stream}\n{removals}".encode())
 
 
 def next_seed(seed: int, digest: bytes) -> int:
-    """The seed of the history after the one with ``seed``. ``digest`` is that of a replacement's arguments.
+    """Return the seed of the history that follows the one with ``seed``.
 
-    It is empty for ``run.again``, whose arguments often hold times.
+    ``digest`` is the digest of a replacement's arguments. It is empty for ``run.again``, whose arguments often hold
+    times.
     """
     return _seed(b"%d\n%b" % (seed, digest))
 
 
 def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
-    """The ``key_scope`` of a history that begins at this sequence."""
+    """Return ``Began.key_scope`` for a history that begins at the sequence number ``at``."""
     if at == 1:
         return ""
     return "1" if is_first_of_id else f"1+{seed}"
 
 
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:
-    """What sets the keys of this history apart: those of its entity commands, and those of its step functions.
+    """Return the texts that make this history's keys unique: one for entity commands, and one for step functions.
 
     A restore takes entities back together with the run, so commands always have the keys that every release computes.
     So do step functions once an earlier release has continued the history, which shows in lower ``rules``.

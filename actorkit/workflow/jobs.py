@@ -1,4 +1,4 @@
-"""Job: one step of a run in memory, with the count of its attempts."""
+"""The dispatcher's record of one step, with the count of its attempts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["Job"]
 
 
 class Job:
-    """One step, from the time when the function asks for it until it has an outcome."""
+    """The attempts of one step, from the time when the workflow function requests it until it has an outcome."""
 
     __slots__ = (
         "attempt",
@@ -42,39 +42,42 @@ class Job:
         self.step = step
         self.limit = step.work.attempts if isinstance(step.work, FunctionCall) else None
         self.is_replayed = is_replayed
-        """True if an earlier drive has asked for the step too."""
+        """True if an earlier execution of the run has requested the step too."""
         self.failed = 0
         self.interrupted = 0
-        """With a limit: attempts that were cut off. Without one: those that a crash or a stall may have cut off."""
+        """The number of attempts that were cut off. Without a ``limit``, only possible crashes and stalls count."""
         self.has_crashed_alone = False
-        """True if the last attempt was cut off by a crash or a stall, while no other suspect ran beside it."""
+        """True if a crash or a stall cut off the last attempt while no other suspect step was running on the node."""
         self.is_recorded = False
         """True if each attempt is stored before it starts, so that one that kills its process is counted."""
         self.standing: Standing | None = None
-        """Set while the quarantine lets the job run."""
+        """The job's standing in the quarantine, while the quarantine lets it run."""
         self.attempt = 1
         self.began_s: float | None = None
-        """The loop's time when the newest attempt began; ``None`` if this drive has not seen its beginning."""
+        """The loop's time when the newest attempt began, or ``None`` if it began under an earlier coordinator."""
         self.error = ""
         self.is_stopped = False
-        """True once no attempt may start any more."""
+        """True once the step may start no further attempt."""
         self.is_interrupted = False
-        """True if the attempt under way has outlasted the grace period of its shard."""
+        """True if the running attempt was cancelled because it outlasted the grace period of its shard."""
         self.slots: Slots | None = None
-        """Set while the job holds one of these slots."""
+        """The pool of which the job holds a slot, or ``None`` if it holds none."""
         self.task: asyncio.Task[None] | None = None
         self.current: Attempt | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.reply: tuple[object] | BaseException | None = None
-        """What the task has returned or raised."""
+        """The result of the attempt's task in a tuple of one, or the error that the task raised."""
 
     @property
     def spent(self) -> int:
-        """The attempts that count against the limit. One interruption is free: an ordinary restart fails no step."""
+        """The number of attempts that count against ``limit``. One interruption is free, so a restart fails no step."""
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
     def resume(self, record: Attempts | None, *, after_crash: bool) -> None:
-        """Continues the count of a step that may have begun. ``after_crash``: the run may have lost its node since."""
+        """Restore the counts of a step that may have begun before.
+
+        ``after_crash`` means that its node may have died.
+        """
         counts = self.limit is not None or (after_crash and isinstance(self.step.work, FunctionCall))
         if record is None:
             # A first attempt is not recorded, so it may have been under way.
@@ -92,7 +95,7 @@ class Job:
         return Attempts(self.step.key, self.failed, self.interrupted, running, self.error)
 
     def cancel(self) -> bool:
-        """Cancels the attempt under way. False: none is."""
+        """Cancel the running attempt. Return False if there is none."""
         if self.current is not None:
             self.current.is_cancelled = True
         return self.task is not None and self.task.cancel()

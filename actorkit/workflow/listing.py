@@ -28,7 +28,7 @@ class ListedRun(msgspec.Struct, frozen=True):
     step: str
     """The step that the run is at, such as ``Wallet.hold`` or ``signal Approval``."""
     tries: int
-    """The failed attempts of that step."""
+    """The number of failed attempts of the current step."""
     why: str
     """What the run waits for, or why it is held or was rejected. It may quote an exception, so it is for operators."""
     started_at: datetime
@@ -40,7 +40,7 @@ class RunPage(msgspec.Struct, frozen=True):
 
     runs: list[ListedRun]
     next: str | None
-    """Pass it as ``after`` to get the next page. It is safe in a URL, and ``None`` on the last page."""
+    """The cursor to pass as ``after`` for the next page. It is safe in a URL, and ``None`` on the last page."""
 
 
 class _Cursor(msgspec.Struct, frozen=True, array_like=True):
@@ -87,7 +87,7 @@ class RunListing:
                 return
 
     async def page(self, limit: int = 100, *, after: str | None = None) -> RunPage:
-        """Reads one page of the listing.
+        """Read one page of the listing.
 
         Args:
             limit: The maximum number of runs, from 1 to 1,000.

@@ -1,7 +1,8 @@
-"""A workflow function's memory: which objects are its data, and which of them a step has changed. Pure.
+"""Finds the objects that are a workflow function's data, and detects changes that a step makes to them. Pure.
 
-Closures and an agent's tools get live objects, where a ``@step`` function gets copies. Data is what this module can
-look into: collections and records. Everything else, such as a client or a lock, is opaque.
+Closures and an agent's tools get live objects, whereas a ``@step`` function gets copies. *Data* is what this module can
+inspect: collections and records. An *atom* is an immutable value without parts, such as a number or a string.
+Everything else, such as a client or a lock, is opaque.
 """
 
 from __future__ import annotations
@@ -44,19 +45,19 @@ _SEQUENCES: Final = (list, tuple, deque, bytearray)
 _COLLECTIONS: Final = (*_SEQUENCES, dict, set, frozenset)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__", "__attrs_attrs__")
 _SHARED_DEPTH: Final = 3
-"""Attributes that are followed from a global variable, as in ``main.app.state.cache``."""
+"""How many levels of attributes are followed from a global variable, as in ``main.app.state.cache``."""
 _SHARED_MAX: Final = 10_000
 
 
 class Memory:
-    """Tells the data of one call of a workflow function from opaque objects, and from state that outlives the call."""
+    """Distinguishes the data of one call of a workflow function from opaque objects and from longer-lived state."""
 
     def __init__(self, function: Callable[..., Any] | None) -> None:
         self.function: Any = function and inspect.unwrap(function)
         self._package = str(getattr(self.function, "__module__", "")).partition(".")[0]
 
     def is_shared(self, value: object) -> bool:
-        """True for a global or enclosing variable of the workflow function, its value, or an attribute of that."""
+        """Return True for a global or enclosing variable of the workflow function, its value, or its attributes."""
         return id(value) in self._shared
 
     @cached_property
@@ -79,13 +80,13 @@ class Memory:
         return not issubclass(type(value), (type, FunctionType))
 
     def is_object(self, cls: Any) -> bool:
-        """True for a class whose instances are nothing but their attributes: a record, or a class of the program."""
+        """Return True for a class whose instances consist of their attributes: a record, or a user's class."""
         return _is_record(cls) or _is_own(cls.__module__, self._package)
 
     def contents(self, value: Any, *, objects: bool = False) -> Contents | None:
-        """Returns what is in a collection or a record; ``None`` for an atom, an opaque object or shared state.
+        """Return a shallow copy of a collection or a record, or ``None`` for an atom, an opaque object or shared state.
 
-        ``objects`` adds the instances of all the program's own classes, with their private attributes.
+        With ``objects``, instances of all the user's own classes count too, with their private attributes.
         """
         cls = class_of(value)
         if cls in _COMMON or issubclass(cls, (*ATOMS, type)):
@@ -101,7 +102,7 @@ class Memory:
 
 
 class Place(NamedTuple):
-    """An object, and the way to it."""
+    """An object, with the path that leads to it from a variable."""
 
     value: Any
     parent: Place | None
@@ -112,14 +113,17 @@ class Place(NamedTuple):
         return str(self.key) if self.parent is None else self.parent.name_of(self.key)
 
     def name_of(self, key: object) -> str:
-        """Returns the expression for a part of the object. It shows no key of a dict, which may be a secret."""
+        """Return the source expression for a part of the object.
+
+        Keys of dicts are hidden, because they may be secrets.
+        """
         if isinstance(self.value, CellType):
             return str(self)
         return f"{self}[...]" if isinstance(self.value, (dict, list, tuple, deque)) else f"{self}.{key}"
 
 
 class Snapshot:
-    """A shallow copy of every collection and record that some variables lead to."""
+    """A shallow copy of every collection and record that is reachable from some variables."""
 
     def __init__(
         self,
@@ -129,10 +133,10 @@ class Snapshot:
         objects: bool = False,
         places_max: int = sys.maxsize,
     ) -> None:
-        """``objects`` is as for ``Memory.contents``. With ``places_max``, only so many of the nearest objects count."""
+        """``objects`` is passed to ``Memory.contents``. Only the ``places_max`` nearest objects are copied."""
         self._memory, self._objects = memory, objects
         self.places: dict[int, Place] = {}
-        """The shortest way to each object other than an atom, by its ``id``."""
+        """The shortest path to each reachable object other than an atom, by the object's ``id``."""
         self._copies: list[tuple[Place, Contents]] = []
         left = deque(Place(value, None, name) for name, value in variables)
         while left and len(self.places) < places_max:
@@ -152,7 +156,7 @@ class Snapshot:
         return attributes(value) if type(value) is CellType else self._memory.contents(value, objects=self._objects)
 
     def changes(self) -> Iterator[tuple[Place, Any, Any]]:
-        """Yields each object that has changed since the snapshot, with its contents then and now."""
+        """Yield each object that has changed since the snapshot, with its contents then and now."""
         for place, before in self._copies:
             now: Any = self._contents(place.value)
             if isinstance(before, set):
@@ -165,28 +169,28 @@ class Snapshot:
                 yield place, before, now
 
     def restore(self) -> None:
-        """Takes all changes back."""
+        """Restore the contents of every object that has changed since the snapshot."""
         for place, before, now in list(self.changes()):
             overwrite(place.value, now, before)
 
 
 def class_of(value: object) -> Any:
-    """Returns the real class. ``isinstance`` would ask a lazy proxy for its ``__class__``, and so run its code."""
+    """Return the real class. ``isinstance`` would ask a lazy proxy for its ``__class__``, and so run its code."""
     return type(value)
 
 
 def is_constant(value: object) -> bool:
-    """True for a value that is hashed by its contents, and so cannot be changed."""
+    """Return True for a value that is hashed by its contents, and so cannot be changed."""
     return value is None or class_of(value).__hash__ not in (None, object.__hash__)
 
 
 def is_same(one: Any, other: Any) -> bool:
-    """True for one and the same object, or for equal atoms."""
+    """Return True for one and the same object, or for equal atoms."""
     return one is other or (type(one) is type(other) and issubclass(type(one), ATOMS) and bool(one == other))
 
 
 def overwrite(target: Any, old: Any, new: Contents) -> None:
-    """Replaces the contents of a collection or a record in place. No validator or property of a record runs."""
+    """Replace the contents of a collection or a record in place. No validator or property of a record runs."""
     if isinstance(target, (list, deque, bytearray)):
         target.clear()
         target.extend(new)  # pyright: ignore[reportUnknownMemberType]
@@ -209,7 +213,7 @@ def overwrite(target: Any, old: Any, new: Contents) -> None:
 
 
 def all_contents(value: Any) -> Contents:
-    """Returns the items of a collection, or else all attributes of the object."""
+    """Return the items of a collection, or else all attributes of the object."""
     cls = class_of(value)
     if issubclass(cls, dict):
         return dict(value)
@@ -219,7 +223,7 @@ def all_contents(value: Any) -> Contents:
 
 
 def attributes(value: object) -> dict[str, Any]:
-    """Returns the attributes that an object holds itself, without running its code. Cached properties are left out."""
+    """Return the attributes that an object holds itself, without running its code. Cached properties are left out."""
     cls = class_of(value)
     found: dict[str, Any] = {}
     if cls is CellType:
@@ -254,7 +258,7 @@ def _is_record(cls: type[Any]) -> bool:
 
 @lru_cache(maxsize=4096)
 def _is_own(module: str, package: str) -> bool:
-    """True for a module in the workflow's package, or one that is neither installed nor part of Python or actorkit."""
+    """Return True for a module in the workflow's package, or any other module of the user's own code."""
     top = str(module).partition(".")[0]
     if top == "actorkit" or top in sys.stdlib_module_names:
         return False

@@ -31,15 +31,15 @@ TOO_LONG: Final = "its history has grown too long"
 
 
 class StaleExecution(Rejected, code="actorkit.run-late", remembered=False):
-    """Another node is executing the run."""
+    """Rejects a save whose history is out of date, because another node is executing the run."""
 
 
 class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
-    """The run was cancelled before its decision, which does not hold."""
+    """Rejects a save that would commit, finish or restart a run whose cancellation was accepted first."""
 
 
 class Activity(msgspec.Struct, frozen=True):
-    """What a run is doing. The fields are those of ``RunStatus``."""
+    """The current step of a run, and what the run waits for. ``RunStatus`` documents the fields."""
 
     step: str = ""
     attempt: int = 0
@@ -55,26 +55,26 @@ class RunProgress(msgspec.Struct, frozen=True):
 
     began_at: int
     after: bytes
-    """The digest of all outcomes that were stored before, as ``chained`` gives it."""
+    """The digest of all outcomes before these, as ``chained`` computes it."""
     phase: str
-    """``DONE`` for any end."""
+    """The run's phase after this save. Every kind of end is sent as ``DONE``."""
     activity: Activity
     count: int = 0
     outcomes: bytes = b""
     """The ``count`` new outcomes, as a MessagePack array."""
     consumed: tuple[int, ...] = msgspec.field(default=(), name="heard")
-    """The signals among them."""
+    """The numbers of the signals that the new outcomes consume."""
     committed_after: int | None = None
     waits: tuple[tuple[str, bytes], ...] = ()
-    """The signals that it waits for, each with what it has to be about."""
+    """The signals that the run waits for: pairs of a name and the digest of ``about``."""
     attempts: tuple[Attempts, ...] = ()
     compensations: tuple[tuple[str, str], ...] = ()
     channels: tuple[ChannelParts, ...] = ()
-    """The parts that it has published."""
+    """The parts that the run has published, by channel."""
     wake_us: int = 0
-    """The time at which a run that leaves memory is woken; 0: at none."""
+    """The time at which to wake a run that is being passivated, or 0 for no timer."""
     children: tuple[str, ...] = ()
-    """The runs whose end wakes it."""
+    """The streams of the child runs whose end wakes this run."""
     result: bytes = b""
     rejection: bytes = msgspec.field(default=b"", name="refusal")
     not_compensated: tuple[tuple[str, str], ...] = msgspec.field(default=(), name="not_undone")
@@ -84,15 +84,15 @@ class RunProgress(msgspec.Struct, frozen=True):
 
 
 class HistorySummary(msgspec.Struct, frozen=True):
-    """The state of a run beside its outcomes."""
+    """The facts about a run's current history that a replay or a reader of parts needs, without the outcomes."""
 
     began_at: int
-    """The sequence of the event that its history begins with."""
+    """The sequence number of the ``Began`` event of the current history."""
     version: int
-    """The entity's version."""
+    """The version of the run's entity, which is the sequence number of its newest record."""
     outcome_count: int = msgspec.field(name="told")
     chain: bytes
-    """The digest of all outcomes."""
+    """The digest of all outcomes in the history, as ``chained`` computes it."""
     committed: bool
     waits: tuple[tuple[str, bytes], ...]
     published: int
@@ -103,12 +103,12 @@ class HistorySummary(msgspec.Struct, frozen=True):
     extended_at: int = 0
     rewinds: tuple[int, ...] = ()
     channels: dict[str, tuple[int, int]] = {}
-    """``published`` and ``from_function`` of each named channel."""
+    """For each named channel, the number of its stored parts, and how many the workflow function itself published."""
     cuts: tuple[Cut, ...] = ()
     signalled: int = 0
-    """The number of the newest signal."""
+    """The number of the newest signal that the run has accepted."""
     removals: int = 0
-    """The number of runs of this id that retention had removed before."""
+    """The number of earlier runs with this id that retention has removed."""
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -131,18 +131,18 @@ class RunStatus(msgspec.Struct, frozen=True):
 
 
 class Expiry(msgspec.Struct, frozen=True):
-    """What retention has to know of a finished run before it has the run delete itself."""
+    """The facts about a finished run that retention needs before and after it deletes the run."""
 
     deleted_at: int = 0
-    """The sequence of the deletion; 0: the run is still there."""
+    """The sequence number of the run's deletion, or 0 if it was not deleted."""
     parents: tuple[str, ...] = ()
-    """The runs that may still want its result."""
+    """The streams of the parent runs that may still ask for this run's result."""
     removals: int | None = None
-    """The number of removed runs of this id with which it began, if that is known."""
+    """The number of runs with this id that retention had removed when this one began, or ``None`` if unknown."""
 
 
 def summary_of(state: RunState, version: int) -> HistorySummary:
-    """Returns what a replay needs to know about a run in this state."""
+    """Return the summary of a run that has this state and entity version."""
     return HistorySummary(
         state.began_at,
         version,

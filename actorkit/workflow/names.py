@@ -13,7 +13,7 @@ __all__ = ["start_call", "workflow_named"]
 
 
 def workflow_named(name: str) -> Workflow[..., Any]:
-    """Finds a workflow by its stored name: `system.get(workflow_named(listed.workflow), listed.id)`.
+    """Find a workflow by its stored name: `system.get(workflow_named(listed.workflow), listed.id)`.
 
     Args:
         name: The workflow's `name=`, or else the name of its function.
@@ -35,7 +35,7 @@ def workflow_named(name: str) -> Workflow[..., Any]:
 def start_call(workflow: Workflow[..., Any], id: str, arguments: bytes) -> Coroutine[Any, Any, bool]:
     """Make the message that starts a run from stored arguments. The run gets the workflow's current version.
 
-    Raises ``TypeError`` if the arguments no longer fit the workflow.
+    Raises ``TypeError`` if the arguments do not match the workflow.
     """
     signature = workflow.signature
     start = signature.taking_bound(workflow.reference(NOWHERE, id).start)

@@ -1,4 +1,4 @@
-"""The messages by which a run tells a schedule or a limit that it has ended."""
+"""The messages by which a run notifies a schedule or a limit of its end."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ __all__ = ["Observer", "run_continues", "run_ended"]
 
 
 class Observer(Protocol):
-    """The commands of an entity that sends ``observe`` to runs."""
+    """The commands that a schedule or a limit must have in order to send ``observe`` to runs."""
 
     def run_ended(self, run: str, seed: int) -> None:
-        """The run has ended. If ``seed`` is not 0, the execution with this seed has ended."""
+        """Handle the end of a run. If ``seed`` is not 0, only the run's history with that seed has surely ended."""
 
     def run_continues(self, run: str, probe: int) -> None:
-        """The run had not ended when it received ``probe``."""
+        """Handle the reply that the run had not ended when it received ``probe``."""
 
 
 def _handler(method: Callable[..., None]) -> Handler:

@@ -29,50 +29,55 @@ __all__ = [
 ]
 
 TIME: Final = "time"
-"""The name of the outcome that only says how late it is."""
+"""The name of the outcome that advances the workflow function's clock and fires its due timers."""
 CANCELLED: Final = "cancelled"
-"""The name of the outcome that somebody wants the run to end."""
+"""The name of the outcome that cancels the workflow function."""
 OVERTAKING: Final = 2
-"""The number of a cancellation that the function receives together with the outcome before it."""
+"""The ``number`` of a cancellation that the workflow function receives together with the outcome before it."""
 REWOUND: Final = "rewound"
-"""The name of the outcome that a rewind has returned the run's permits. Its reply is the seed for new ones."""
+"""The name of the outcome that reports that a rewind has returned the run's permits. Its reply is the new seed."""
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 """The size limit of a run's arguments, signals, result and rejection. It leaves room for the event's other fields."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Digests of what a step without declared arguments has asked, such as a closure or a model request."""
+    """Digests of the inputs of a step that has no declared arguments, such as a closure or a model request."""
 
     subjects: tuple[bytes, ...]
-    """One digest for each value that a replay must not replace."""
+    """One digest for each input that must be the same on replay."""
     exact: bytes
-    """The digest of everything, including what may differ on replay."""
+    """One digest of all inputs, including those that may differ on replay."""
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One outcome that the workflow function has received."""
 
     name: str
-    """The step's name: ``Wallet/ann.hold``, or the function's; ``signal Approval``; or one of the two above."""
+    """The step's name, such as ``Wallet/ann.hold``, ``charge`` or ``signal Approval``.
+
+    Outcomes that belong to no step are named ``TIME``, ``CANCELLED`` or ``REWOUND``.
+    """
     number: int
-    """Counts the steps of that name in the run, from 1."""
+    """The step's position among the run's steps of the same name, from 1."""
     digest: bytes
     """The digest of the step's arguments."""
     at_us: int
-    """The time that the body sees from then on, in microseconds since 1970 UTC."""
+    """The time that the workflow function sees from this outcome on, in microseconds since 1970 UTC."""
     reply: bytes = b""
-    """The step's reply, as MessagePack. For ``TIME``: the time of the last timer that fires; empty: ``at_us``."""
+    """The step's result as MessagePack. For ``TIME``, the time of the last timer to fire, or empty for ``at_us``."""
     rejection: bytes = b""
-    """Set: the step was refused."""
+    """The encoded rejection if the step was rejected, or else empty."""
     request: Request | None = None
-    """It is apart from ``digest`` because release 0.2.0 neither writes nor reads it."""
+    """The digests of the step's undeclared inputs. They are apart from ``digest`` because 0.2.0 does not know them."""
     took_us: int | None = None
-    """The duration of the last attempt, if it is known. This field and the next two are for people: no replay reads
-    them, and release 0.2.0 neither writes nor reads them."""
+    """The duration of the last attempt, if it is known.
+
+    This field and the next two are only for display. No replay reads them, and 0.2.0 neither writes nor reads them.
+    """
     failed: int = 0
     """The number of failed attempts."""
     compensates: str = ""
-    """The key of the step whose compensation has asked for this one."""
+    """If a compensation requested this step, the key of the step that it compensates."""
 
     @property
     def is_time(self) -> bool:
@@ -97,12 +102,12 @@ decode_outcomes: Final = msgspec.msgpack.Decoder(list[StepOutcome]).decode
 
 
 def rejection_as_stored(rejection: Rejected) -> bytes:
-    """Raises as ``encode_rejection``."""
+    """Encode a rejection for a run's history, without checking that it can be decoded again."""
     return encode_rejection(b"", rejection)
 
 
 def encode_checked_rejection(rejection: Rejected) -> bytes:
-    """Encodes a rejection that user code has raised. Raises ``TypeError`` if it cannot be stored and read again."""
+    """Encode a rejection that user code has raised. Raises ``TypeError`` if it cannot be stored and read again."""
     try:
         stored = encode_rejection(b"", rejection)
         check_size("the rejection", stored, GIVEN_MAX_BYTES)
@@ -113,7 +118,7 @@ def encode_checked_rejection(rejection: Rejected) -> bytes:
 
 
 def decode_rejection(stored: bytes) -> Rejected:
-    """Decodes a new instance of the rejection, because raising an exception changes it."""
+    """Decode a new instance of the rejection, because raising an exception changes it."""
     rejection = decode_outcome(stored).rejection()
     assert rejection is not None
     return rejection

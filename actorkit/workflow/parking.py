@@ -1,6 +1,6 @@
-"""Parking: keeps the executions of waiting runs whose replay would be long.
+"""Caches the executions of waiting runs whose replay would take long.
 
-A parked run is stored as waiting like any other, so this is only a cache. Without it, a run that waits in a loop, as
+A *parked* run is stored as waiting like any other, so this is only a cache. Without it, a run that waits in a loop, as
 for the permits of a limit, would replay its whole history in each round.
 """
 
@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 __all__ = ["Parking"]
 
 _OUTCOMES_MIN: Final = 32
-"""A shorter history is replayed in less than a millisecond."""
+"""A run with fewer outcomes is not parked, because it replays in less than a millisecond."""
 _OUTCOMES_MAX: Final = 200_000
-"""The outcomes of all parked runs. They stand in for memory, because each task of a run has some."""
+"""The limit on the outcomes of all parked runs together. It bounds their memory, since each task has outcomes."""
 _RUNS_MAX: Final = 1_000
 _PARKED_MAX_S: Final = 3_600.0
 _PROTECTED_S: Final = 60.0
-"""A run is not evicted sooner. If runs wake in rotation, each would otherwise be evicted just before it wakes."""
+"""How long a parked run is safe from eviction. Runs that wake in rotation would otherwise evict each other."""
 
 
 class _Entry(NamedTuple):
@@ -42,7 +42,10 @@ class Parking:
         return len(self._entries)
 
     def park(self, stream: str, value: object, outcomes: int, drop: Callable[[], None]) -> bool:
-        """Keeps the value of a run with so many outcomes until it calls ``drop``. False: the value is not kept."""
+        """Keep ``value`` for a run with this many outcomes, and call ``drop`` on eviction.
+
+        Return False if it is not kept.
+        """
         if not self.outcomes_min <= outcomes <= _OUTCOMES_MAX:
             return False
         self._drop(stream)
@@ -58,7 +61,7 @@ class Parking:
         return True
 
     def take(self, stream: str) -> object:
-        """Removes and returns the value of a run; ``None``: it is not parked."""
+        """Remove and return the parked value of a run, or return ``None`` if it has none."""
         entry = self._entries.pop(stream, None)
         if entry is None:
             return None

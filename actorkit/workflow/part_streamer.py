@@ -1,11 +1,11 @@
-"""Listening: delivers a run's streamed output to readers on any node.
+"""Delivers a run's streamed output to readers on any node.
 
-A reader long-polls the run's owner for the parts after an offset. The owner answers as soon as there are any, or after
+A reader long-polls the run's owner for the parts after an offset. The owner replies as soon as there are any, or after
 a timeout. So it keeps no state for readers that have gone.
 
-Each answer has a *life*, which the reader sends back. It names the newest cut of the channel and the attempt that is
-publishing, so the owner can tell which of the reader's parts may have been replaced. After a restore, or if the run's
-id is reused, any part may have been replaced; the life's *era* shows that.
+Each reply has a *revision*, which the reader sends back. It names the newest cut of the channel and the attempt that is
+publishing, so the owner can work out which of the reader's parts may have been replaced. After a restore, or if the
+run's id is reused, any part may have been replaced. The revision's *era* shows that.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ __all__ = ["PartStreamer"]
 
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
-"""The longest wait for new parts before the listener asks again."""
+"""How long the owner waits for new parts before it sends an empty reply."""
 _AGAIN_S: Final = 0.1
 _NO_RUN: Final = "none"
-"""The life of a run that has not started, or that retention has removed."""
+"""The revision of a run that has not started, or that retention has removed."""
 
 
 class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -48,7 +48,7 @@ class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     revision: str
     channel: str = ""
     confirmed: int = -1
-    """The offset from which the listener's parts may have been replaced in another life; -1: unknown."""
+    """The offset from which the reader's parts may have been replaced in a later revision, or -1 if unknown."""
 
 
 class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
@@ -61,7 +61,7 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     ended: bool = False
     channel: str = ""
     stored: int = -1
-    """The number of stored parts, which only a rewind can change; -1: unknown."""
+    """The number of the channel's stored parts, which only a rewind can replace, or -1 if unknown."""
 
 
 class PartStreamer:
@@ -79,12 +79,12 @@ class PartStreamer:
         self._number = 0
         self._pending: dict[int, asyncio.Future[PartsReply]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], str]] = {}
-        """The answers that wait for new parts, each with its channel, by stream."""
+        """The futures of the requests that wait for new parts, each with its channel, by the run's stream."""
         remoting.register(PartsRequest, self._on_request)
         remoting.register(PartsReply, self._on_reply)
 
     async def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
-        """Yields the parts of a channel from that position on until the run has ended. Waits for the run to start.
+        """Yield the parts of a channel from ``start`` on, until the run has ended. This waits for the run to start.
 
         Only a part can make the reader drop others. So if parts are withdrawn and no new ones come, the last remaining
         part is delivered again, or a placeholder if there is none. Raises ``Rejected`` if the run is removed meanwhile.
@@ -126,7 +126,7 @@ class PartStreamer:
                 return
 
     async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
-        """Yields encoded parts until the run has ended, each page with the number of earlier parts that remain."""
+        """Yield encoded parts until the run has ended, each page with the number of earlier parts that remain."""
         cursor, revision, delivered, skipped = Cursor(offset), "", 0, 0
         while True:
             reply, first, parts = await self._next(str(pid), channel, cursor, revision)
@@ -140,7 +140,10 @@ class PartStreamer:
     async def _next(
         self, stream: str, channel: str, cursor: Cursor, revision: str
     ) -> tuple[PartsReply, int, Sequence[bytes]]:
-        """Waits for the next answer. Returns it with an offset and the parts that replace everything from there on."""
+        """Wait for the owner's next reply.
+
+        Return it with an offset and the parts that replace all from that offset on.
+        """
         while True:
             self._number += 1
             reply = await self._ask(
@@ -186,13 +189,16 @@ class PartStreamer:
             self._remoting.send(address, reply)
 
     def changed(self, stream: str, channel: str | None = None) -> None:
-        """Wakes the listeners of a channel that has changed, or of all channels of a run."""
+        """Wake the requests that wait for new parts in ``channel``, or in any channel of the run if it is ``None``."""
         for future, listens_to in self._listeners.get(stream, {}).items():
             if channel in (None, listens_to) and not future.done():
                 future.set_result(None)
 
     async def _answer(self, request: PartsRequest) -> PartsReply | None:
-        """Returns the parts, as soon as there are any, or after a while; ``None``: that cannot be told now."""
+        """Reply as soon as there are parts, or after ``_WAIT_S``.
+
+        Return ``None`` if the run cannot be read at present.
+        """
         until_s = self._loop.time() + _WAIT_S
         while True:
             something_new = self._loop.create_future()
@@ -224,7 +230,7 @@ class PartStreamer:
         if summary.began_at and _is_of_another_era(request.revision, era):
             offset = 0
         if request.revision != revision or tail is None:
-            # Parts that were not stored may have been replaced by another attempt or another drive.
+            # Parts that were not stored may have been replaced by another attempt or another execution.
             offset = min(offset, published, offset if request.confirmed < 0 else request.confirmed)
             offset = min([offset, *(cut.offset for cut in _cuts_since(request.revision, cuts))])
         parts: list[bytes] = []
@@ -245,7 +251,7 @@ def _revision(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
 
 
 def _era(journal: Journal, removals: int) -> str:
-    """Changes when the journal may have lost commits, or the id has a new run. Empty until then."""
+    """Return a text that changes when the journal may have lost commits, or the id has a new run. It starts empty."""
     # The first copy of a journal raises its generation, but loses nothing.
     losses = journal.generation - 1 - bool(parts_of(journal).identity)
     return f"{losses}.{removals}" if losses or removals else ""
@@ -257,7 +263,7 @@ def _is_of_another_era(revision: str, era: str) -> bool:
 
 
 def _cuts_since(revision: str, cuts: Sequence[Cut]) -> list[Cut]:
-    """The cuts that are newer than a life. A new reader, or one that an earlier release has served, has missed none."""
+    """Return the cuts that are newer than ``revision``. A new reader, or one served by an earlier release, has none."""
     at, found, _ = revision.partition("_")
     return [cut for cut in cuts if cut.at > int(at)] if found and at.isdecimal() else []
 
@@ -269,7 +275,7 @@ def _part(offset: int, value: object, after: Position) -> Part:
 
 
 def _page(parts: list[bytes], start: int) -> list[bytes]:
-    """The parts from that index on that fit into one answer."""
+    """Return as many parts from index ``start`` on as fit into one reply."""
     end, size = start, 0
     while end < len(parts) and size < PAGE_MAX_BYTES:
         size += len(parts[end])

@@ -1,4 +1,4 @@
-"""Parts: the output that a run streams before it has ended, in channels. Pure.
+"""The output that a run streams before it has ended: *parts*, in named channels. Pure.
 
 A part is shown at once, and stored when the step that published it has ended. An interrupted step starts again and may
 publish something else. Its parts then come from an earlier offset on, and replace those that came before. That is why
@@ -42,7 +42,7 @@ _STEP_MAX_BYTES: Final = 1 << 24
 _CHANNELS_MAX: Final = 256
 _CHANNEL_MAX_CHARS: Final = 128
 _MARKS_MAX: Final = 10_000
-"""This many marks fit into an event beside its parts."""
+"""The most marks that fit into one event beside its parts."""
 _OFFSET_MAX: Final = 1 << 62
 _REVISION_MAX_CHARS: Final = 100
 _OFFSET: Final = re.compile(r"-?[0-9]{1,19}")
@@ -52,8 +52,11 @@ decode_part: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
 
 Mark: TypeAlias = tuple[int, int, int]
-"""Describes consecutive parts: the number of outcomes that they depend on, their own number, and how many of them the
-workflow function has published."""
+"""Describes a group of consecutive parts by three numbers.
+
+They are the number of outcomes on which the parts depend, the number of parts, and how many of those the workflow
+function itself has published.
+"""
 
 
 class _Pair(NamedTuple):
@@ -78,14 +81,14 @@ class Part(_Pair):
 
 
 class Position(NamedTuple):
-    """Where a reader stands in a channel."""
+    """A reader's position in a channel, as a resume token encodes it."""
 
     offset: int = 0
     """The offset to read next."""
     confirmed: int = 0
-    """The reader's parts before this offset were stored."""
+    """The offset up to which the reader's parts are known to be stored."""
     revision: str = ""
-    """Names the version of the channel that the reader has read; empty: unknown."""
+    """The revision of the channel that the reader has read, or an empty string if it is unknown."""
 
     @property
     def token(self) -> str:
@@ -93,7 +96,7 @@ class Position(NamedTuple):
 
 
 def position_after(after: object) -> Position:
-    """The position after an offset or a resume token. Raises ``ValueError`` if it is neither."""
+    """Return the position after an offset or a resume token. Raises ``ValueError`` if ``after`` is neither."""
     if isinstance(after, str):
         if (token := _TOKEN.fullmatch(after)) and int(token[2]) <= int(token[1]):
             return Position(int(token[1]), int(token[2]), token[3])
@@ -106,18 +109,18 @@ def position_after(after: object) -> Position:
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """A rewind has dropped the stored parts of a channel from an offset on."""
+    """The point in a channel from which a rewind has dropped the stored parts."""
 
     channel: str
     offset: int
     from_function: int = msgspec.field(name="said")
-    """The number of remaining parts that the current workflow function has published."""
+    """How many of the remaining parts the workflow function itself has published in the current history."""
     at: int = 0
     """The sequence of the last event before the rewind."""
 
 
 def with_cut(cuts: tuple[Cut, ...], cut: Cut) -> tuple[Cut, ...]:
-    """Adds a cut, and drops those that it covers. So the offsets of each channel's cuts ascend."""
+    """Return ``cuts`` with ``cut`` added and the cuts that it covers removed, so that a channel's offsets ascend."""
     return (*(each for each in cuts if each.channel != cut.channel or each.offset < cut.offset), cut)
 
 
@@ -140,7 +143,7 @@ class TooManyParts(RuntimeError):
 
 
 def encode_part(value: object) -> bytes:
-    """Raises ``TypeError`` for a value that cannot be encoded, or is too large."""
+    """Encode a part. Raises ``TypeError`` for a value that cannot be encoded, or is too large."""
     data = msgspec.msgpack.encode(tagged(value, "a part"))
     if len(data) > _PART_MAX_BYTES:
         raise TypeError(f"A part has {len(data)} bytes, and the limit is {_PART_MAX_BYTES}. Split it.")
@@ -148,7 +151,7 @@ def encode_part(value: object) -> bytes:
 
 
 def checked_channel(channel: object) -> str:
-    """Returns the name of a channel. Raises ``ValueError`` if it is not a valid one."""
+    """Return the name of a channel. Raises ``ValueError`` if it is not a valid one."""
     if not isinstance(channel, str) or len(channel) > _CHANNEL_MAX_CHARS or not channel.isprintable():
         raise ValueError(
             f"{repr(channel)[:200]} cannot name a channel. Use at most {_CHANNEL_MAX_CHARS} printable characters."
@@ -174,9 +177,9 @@ class Tail:
     )
 
     def __init__(self, first: int, from_function: int, prefix: str, changed: Callable[[], None]) -> None:
-        """``first`` parts are stored. The current workflow function has published ``from_function`` of them."""
+        """``first`` parts are stored. A replay of the workflow function publishes ``from_function`` of them again."""
         self.first = first
-        """The offset of the first of them. The parts before it are stored, or on their way to the journal."""
+        """The offset of the first unstored part. The parts before it are stored, or on their way to the journal."""
         self.parts: list[bytes] = []
         self._prefix = prefix
         self._taken_back = 0
@@ -186,21 +189,23 @@ class Tail:
         self._marks: list[Mark] = []
         """The marks of the storable parts."""
         self._source = ""
-        """The step that publishes."""
+        """The key of the step that is publishing in this channel, or an empty string."""
         self._size = 0
-        """The bytes that this step has published."""
+        """The number of bytes that the publishing step has published."""
         self._begun = 0
-        """The index in ``parts`` of this step's first part."""
+        """The index in ``parts`` of the publishing step's first part."""
         self._later: list[tuple[bytes, int]] = []
-        """The parts that the function has published meanwhile, each with the number of outcomes before it."""
+        """The workflow function's parts that wait for the publishing step to end, each with the outcome count before
+        it.
+        """
 
     @property
     def revision(self) -> str:
-        """Changes whenever parts are taken back."""
+        """A text that changes whenever unstored parts are withdrawn."""
         return f"{self._prefix}.{self._taken_back}"
 
     def add_from_function(self, part: bytes, outcome_count: int) -> None:
-        """Adds a part that the workflow function has published after ``outcome_count`` outcomes."""
+        """Add a part that the workflow function has published after ``outcome_count`` outcomes."""
         if self._replayed:
             self._replayed -= 1
         elif self._source:
@@ -217,7 +222,7 @@ class Tail:
         self._marks.append((outcome_count, count, from_function))
 
     def publish(self, source: str, part: bytes) -> None:
-        """Adds a part from a step. Raises ``ChannelBusy`` while another step publishes: their parts would mix."""
+        """Add a part from a step. Raises ``ChannelBusy`` while another step publishes: their parts would mix."""
         if not self._source:
             self._source, self._begun, self._size = source, len(self.parts), 0
         elif source != self._source:
@@ -232,7 +237,7 @@ class Tail:
         self._changed()
 
     def take_back(self, source: str, keep: int) -> None:
-        """Drops all but the first ``keep`` parts of a running step."""
+        """Drop all but the first ``keep`` parts of a running step."""
         if source == self._source and len(self.parts) > self._begun + keep:
             self._size -= sum(map(len, self.parts[self._begun + keep :]))
             del self.parts[self._begun + keep :]
@@ -240,7 +245,10 @@ class Tail:
             self._changed()
 
     def ended(self, source: str, outcome_count: int, *, again: bool) -> None:
-        """Ends the parts of a step, whose outcome follows ``outcome_count`` others; ``again``: they do not count."""
+        """Finish the parts of the step ``source``, whose outcome follows ``outcome_count`` others.
+
+        If the step will run ``again``, its parts are withdrawn.
+        """
         if source != self._source:
             return
         if again:
@@ -258,7 +266,7 @@ class Tail:
         return self._begun if self._source else len(self.parts)
 
     def store(self, channel: str) -> ChannelParts:
-        """Removes and returns the next parts that can be stored."""
+        """Remove and return the next parts that can be stored."""
         marks, self._marks = self._marks[:_MARKS_MAX], self._marks[_MARKS_MAX:]
         _, counts, from_function = zip(*marks, strict=True)
         count = sum(counts)
@@ -269,22 +277,24 @@ class Tail:
 
 
 class Channels:
-    """The tails of one run in memory. A channel gets its tail with its first part."""
+    """The unstored parts of one run, as one ``Tail`` for each channel in which it has published."""
 
     __slots__ = ("_revision", "changed", "outcome_count", "stored", "tails")
 
     def __init__(self, revision: str, changed: Callable[[str | None], None]) -> None:
         self._revision = revision
         self.changed = changed
-        """Wakes the listeners of one channel, or of all."""
+        """Wakes the readers of one channel, or of all channels if it is called with ``None``."""
         self.stored: Mapping[str, tuple[int, int]] = {}
-        """``first`` and ``from_function`` of each channel, as of the beginning of the drive."""
+        """The arguments ``first`` and ``from_function`` for each channel's ``Tail``, as stored when the coordinator
+        began.
+        """
         self.tails: dict[str, Tail] = {}
         self.outcome_count: Callable[[], int] = int
         """Returns the number of outcomes that the workflow function has received."""
 
     def tail(self, channel: str) -> Tail:
-        """Returns the tail to publish in. Raises ``TooManyParts`` if the run has too many channels."""
+        """Return the tail to publish in. Raises ``TooManyParts`` if the run has too many channels."""
         tail = self.tails.get(channel)
         if tail is None:
             if channel and len({*self.stored, *self.tails, channel} - {""}) > _CHANNELS_MAX:
@@ -294,16 +304,16 @@ class Channels:
         return tail
 
     def add_from_function(self, part: bytes, channel: str) -> None:
-        """Adds a part from the workflow function."""
+        """Add a part from the workflow function."""
         self.tail(channel).add_from_function(part, self.outcome_count())
 
     def take_back(self, source: str) -> None:
-        """Drops the parts of a running step in all channels."""
+        """Drop the parts of a running step in all channels."""
         for tail in self.tails.values():
             tail.take_back(source, 0)
 
     def ended(self, source: str, *, again: bool) -> None:
-        """Ends the parts of a step in all channels."""
+        """Finish the parts of the step ``source`` in all channels. If it will run ``again``, withdraw them."""
         for tail in self.tails.values():
             tail.ended(source, self.outcome_count(), again=again)
 
@@ -312,7 +322,7 @@ class Channels:
         return bool(self.tails) and any(tail.storable for tail in self.tails.values())
 
     def store(self) -> tuple[ChannelParts, ...]:
-        """Removes and returns all parts that can be stored."""
+        """Remove and return all parts that can be stored."""
         stored: list[ChannelParts] = []
         for name, tail in self.tails.items():
             while tail.storable:
@@ -321,9 +331,9 @@ class Channels:
 
 
 class Cursor:
-    """The position of one listener in a channel.
+    """The position of one reader in a channel.
 
-    Parts that were not stored when the listener got them may have been replaced since. So after a retry or a fail-over
+    Parts that were not stored when the reader got them may have been replaced since. So after a retry or a fail-over
     they are read again, and delivered again only if they differ.
     """
 
@@ -333,19 +343,22 @@ class Cursor:
         self.offset = offset
         """The offset to read next."""
         self.confirmed = offset if confirmed is None else confirmed
-        """The delivered parts before this offset were stored."""
+        """The offset up to which the delivered parts are known to be stored."""
         self._known: list[bytes] = []
         """The parts that this cursor has delivered and that are not confirmed."""
         self._known_from = offset
 
     def step_back(self) -> None:
-        """Has the last part read and delivered again."""
+        """Move back by one part, so that the last part is read and delivered again."""
         self.offset -= 1
         self.confirmed, self._known_from = min(self.confirmed, self.offset), min(self._known_from, self.offset)
         del self._known[self.offset - self._known_from :]
 
     def advance(self, first: int, parts: Sequence[bytes], stored: int) -> tuple[int, Sequence[bytes]]:
-        """Takes parts from offset ``first`` on, and the number of stored parts. Returns those to deliver, likewise."""
+        """Accept ``parts`` that begin at offset ``first``, from a channel that has ``stored`` durable parts.
+
+        Return the parts that the reader has not seen in this form, with the offset of the first one.
+        """
         # A later offset than was asked for means that retention has removed the parts before it.
         if not self._known_from <= first <= self._known_from + len(self._known):
             self._known_from, self._known = first, []

@@ -37,7 +37,10 @@ class _Signal(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PostedCommands:
-    """The ``__posted__`` of one workflow's runs."""
+    """Converts the JSON of inbox rows into the arguments of a run's commands.
+
+    It is the entity's ``__posted__`` hook.
+    """
 
     def __init__(
         self, name: str, function: Callable[..., Any], signature: Signature, beginning: Callable[..., Beginning]
@@ -47,10 +50,10 @@ class PostedCommands:
         self._signature = signature
         self._begin = signature.taking_bound(beginning)
         self._signals: dict[str, tuple[Any, Encoding]] = {}
-        """The classes that have been found, by name."""
+        """The signal classes that were looked up so far, each with its encoding, by name."""
 
     def __call__(self, command: str, arguments: str) -> tuple[Any, ...] | None:
-        """Returns the arguments for the run's command, or ``None`` if the JSON has that command's own parameters.
+        """Return the arguments for the run's command, or ``None`` if the JSON has that command's own parameters.
 
         Raises ``TypeError`` if the command or the JSON is unsuitable.
         """
@@ -83,7 +86,10 @@ class PostedCommands:
         return signal.name, value, b"" if signal.about is None else digest_of(signal.about)
 
     def _class_named(self, name: str) -> type[Any]:
-        """Finds a signal's class among what the workflow's module has, or else its imports. Imports nothing."""
+        """Find a signal's class in the workflow's module, or else in the modules that it imports.
+
+        Nothing is imported.
+        """
         function = inspect.unwrap(self._function)
         visible = [*_enclosed(function), *function.__globals__.values(), str, int, float, bool, list, dict]
         found = _classes(name, visible) or _classes(name, _imported(visible))
@@ -100,7 +106,7 @@ def _handlers() -> dict[str, Handler]:
 
 
 def _is_serialized(command: str, arguments: str) -> bool:
-    """True if the JSON has the command's own parameters, with MessagePack in base64, as earlier releases required."""
+    """Return True if the JSON has the command's own parameters, in base64 MessagePack as in earlier releases."""
     try:
         args = _handlers()[command].signature.from_json(arguments)
         value, digest = args[1:] if command == "signal" else (args[0].arguments, args[0].digest)
@@ -117,7 +123,7 @@ def _enclosed(function: FunctionType) -> Iterator[object]:
 
 
 def _imported(values: Iterable[object]) -> Iterator[object]:
-    """Yields the contents of the modules among the values, and of the modules that define the functions among them."""
+    """Yield the contents of the modules among the values, and of the modules that define the functions among them."""
     namespaces: dict[int, dict[str, Any]] = {}
     for value in values:
         # ``isinstance`` would evaluate lazy proxies, such as Flask's ``request``.

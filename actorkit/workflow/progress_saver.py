@@ -1,4 +1,4 @@
-"""Saver: collects the progress of one run in memory, and gives it to the history in order."""
+"""Collects the progress of one run in memory, and sends it to the run's entity in order."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ __all__ = ["UNSAVED_MAX", "LastSave", "ProgressSaver"]
 _log = structlog.get_logger("actorkit.workflow")
 
 UNSAVED_MAX: Final = 64
-"""Outcomes that are not stored although they could be: so many steps at most are asked for again after a crash."""
+"""A save is due at this many unsaved outcomes. That bounds the steps that are reissued after a crash."""
 _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
-"""Further progress waits for one of these saves, and then goes in one piece."""
+"""The most saves of one run in flight. Further progress waits for one of them, and is then sent as one save."""
 _MANY_OUTCOMES: Final = 10_000
 
 
@@ -54,7 +54,7 @@ class _Fields(LastSave, total=False):
 
 
 class ProgressSaver:
-    """What one run has not stored yet, and how much of it the history has confirmed."""
+    """Buffers the unsaved progress of one run, and tracks how much of it the entity has confirmed."""
 
     def __init__(self, region: Region, pid: PersistenceId, fence: tuple[int, int], channels: Channels) -> None:
         self._region = region
@@ -63,14 +63,14 @@ class ProgressSaver:
         self._channels = channels
         self.began_at = 0
         self.key_scopes: tuple[str, str] = "", ""
-        """Part of the keys of entity commands, and of step functions. See ``identity.scopes_of``."""
+        """The texts that make the run's keys unique, for entity commands and for step functions. See ``scopes_of``."""
         self.trace = NO_TRACE
         self.stored = 0
-        """The number of outcomes that are stored."""
+        """The number of outcomes that the entity has confirmed as stored."""
         self.commit_is_stored = False
         self.in_flight = 0
         self.is_wanted = False
-        """True if something waits for the next save, or should be visible soon."""
+        """True if the next save should be soon, because a step waits for it or operators should see it."""
         self._outcomes: list[StepOutcome] = []
         self._outcomes_bytes = 0
         self._consumed: list[PendingSignal] = []
@@ -78,15 +78,15 @@ class ProgressSaver:
         self._after_stored: list[Callable[[], None]] = []
         self._sent = 0
         self._chain = b""
-        """The digest of the ``_sent`` outcomes that were given to the history."""
+        """The digest of the ``_sent`` outcomes that were sent to the entity."""
         self._commit_is_sent = False
         self._waits: tuple[tuple[str, bytes], ...] = ()
         self._waits_changes = -1
         self.compensated: set[str] = set()
-        """The steps that have a pending compensation according to the history."""
+        """The keys of the steps that have a pending compensation according to the stored history."""
 
     def resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
-        """Continues a stored history. With the saver of a ``parked`` execution, no replay follows."""
+        """Continue from a stored history. ``parked`` is the saver of a parked execution, which needs no replay."""
         self.began_at, self._chain, self._waits = summary.began_at, summary.chain, summary.waits
         self._sent = self.stored = summary.outcome_count
         self._commit_is_sent = self.commit_is_stored = summary.committed
@@ -96,17 +96,17 @@ class ProgressSaver:
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 
     def has_stored(self, summary: HistorySummary) -> bool:
-        """True if the history is as the last save has left it."""
+        """Return True if the stored history is exactly as this saver's last save has left it."""
         own = self.began_at, self._chain, self._commit_is_sent
         return own == (summary.began_at, summary.chain, summary.committed)
 
     def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
-        """Has the next save correct the stored compensations, after a replay."""
+        """After a replay, make the next save correct the ``stored`` compensations that differ from the execution's."""
         self.compensated = {step for step, name in stored.items() if name}
         execution.compensations.changed.update(dict.fromkeys(sorted(self.compensated)))
 
     def add(self, outcome: StepOutcome, signal: PendingSignal | None = None) -> None:
-        """Adds an outcome, with the signal that it consumes."""
+        """Buffer an outcome for the next save, with the signal that it consumes, if any."""
         self._outcomes.append(outcome)
         self._outcomes_bytes += len(outcome.reply) + len(outcome.rejection)
         if signal is not None:
@@ -118,12 +118,15 @@ class ProgressSaver:
             self.flush(after_stored)
 
     def flush(self, after_stored: Callable[[], None]) -> None:
-        """Asks for a save soon, and calls ``after_stored`` when all progress so far is stored."""
+        """Request a save soon, and call ``after_stored`` when all progress so far is stored."""
         self._after_stored.append(after_stored)
         self.is_wanted = True
 
     def is_due(self, execution: FunctionExecution, *, is_awaited: bool) -> bool:
-        """True if a run that goes on should save now; ``is_awaited``: a step waits for it."""
+        """Return True if a running run should save at once.
+
+        ``is_awaited`` means that a step needs the save to start.
+        """
         if self._outcomes_bytes >= _UNSAVED_MAX_BYTES:
             return True
         waits_differ = execution.waits_changes != self._waits_changes and bool(execution.waits or self._waits)
@@ -131,7 +134,7 @@ class ProgressSaver:
         return is_due and self.in_flight < _IN_FLIGHT_MAX
 
     def has_unsaved(self, execution: FunctionExecution) -> bool:
-        """True if there is anything to save, other than compensations."""
+        """Return True if there is anything to save, other than compensations."""
         if execution.waits_changes != self._waits_changes:
             if tuple(execution.waits) != self._waits:
                 return True
@@ -147,7 +150,10 @@ class ProgressSaver:
         phase: str = Phase.RUNNING,
         **last: Unpack[LastSave],
     ) -> None:
-        """Sends all progress, and ``more`` fields of ``RunProgress``. Without an execution only the phase changes."""
+        """Send all buffered progress to the entity, and call ``saved`` with the future of its reply.
+
+        Without ``execution``, its commit, waits, attempts, compensations and parts are left out.
+        """
         outcomes = self._outcomes
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
             hint = "Use run.again(...) to start a new history."
@@ -170,7 +176,7 @@ class ProgressSaver:
         self.in_flight += 1
         call = run_call(self._region, self._pid, RunEntity.advance, advance)
         call.trace = self.trace
-        # The history rejects the call if another node executes the run by now.
+        # The entity rejects the call if another node owns the run by the time it arrives.
         call.fence = self._fence
         self._region.begin(call).add_done_callback(confirmed)
 
@@ -209,7 +215,7 @@ class ProgressSaver:
             for then in after_stored:
                 then()
             if self._channels.tails:
-                # A listener that was behind finds these parts in the journal now.
+                # A reader that was behind can find these parts in the journal from here on.
                 self._channels.changed(None)
         saved(answer)
 

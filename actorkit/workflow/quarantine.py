@@ -1,4 +1,4 @@
-"""Quarantine: finds out which of the steps that were running at several crashes of their node is the cause.
+"""Finds the step that crashes its node, among the steps that were running at several crashes.
 
 Such *suspects* start one after the other, the most suspected first. Each has a turn, which ends with its attempt or
 when its share of the round is over. A crash counts double against the suspect whose turn it is, so that one goes first
@@ -23,16 +23,22 @@ _DOUBLINGS_MAX: Final = 12
 
 
 class Standing(IntEnum):
-    """How an attempt runs, with the number of interruptions that are stored in advance for it."""
+    """A running suspect's place in the quarantine.
+
+    The value is the number of interruptions stored in advance for it.
+    """
 
     ALONE = 0
-    """Beside no suspect. The attempt is stored as running instead."""
+    """No other suspect is running. The attempt is stored as running, instead of as interrupted in advance."""
     PAST_TURN = 1
     IN_TURN = 2
 
 
 class Quarantine:
-    """The suspects of one node. Each has a callback, which gets its standing when it may start and on each change."""
+    """Schedules the suspect steps of one node.
+
+    A suspect's callback gets its ``Standing`` at its start and on changes.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -46,7 +52,7 @@ class Quarantine:
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self, suspect: object, suspicion: int, notify: Callable[[Standing], None]) -> None:
-        """Queues a suspect. ``suspicion`` counts its interruptions since it became one."""
+        """Queue a suspect. ``suspicion`` counts its interruptions since it became one."""
         self._entered += 1
         self._waiting[suspect] = notify
         heappush(self._queue, (-suspicion, self._entered, suspect))
@@ -56,7 +62,7 @@ class Quarantine:
             self._timer = self._loop.call_later(_GATHER_S, self._next_turn)
 
     def leave(self, suspect: object) -> None:
-        """Removes a suspect whose attempt has ended, or will not start."""
+        """Remove a suspect whose attempt has ended, or will not start."""
         self._waiting.pop(suspect, None)
         self._running.pop(suspect, None)
         if suspect is self._in_turn:

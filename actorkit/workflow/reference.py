@@ -32,16 +32,16 @@ T = TypeVar("T")
 
 @runtime_checkable
 class Listener(Protocol):
-    """A context that can read the parts of runs."""
+    """A call target that can read the parts of runs: a node or a client."""
 
     def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
-        """Yields a run's parts from that position on, until the run has ended."""
+        """Yield a run's parts from that position on, until the run has ended."""
         ...
 
 
 @runtime_checkable
 class Rewinder(Protocol):
-    """A context in which runs can be rewound."""
+    """A call target that can rewind runs: a node or a client."""
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]: ...
 
@@ -56,12 +56,12 @@ class _RunCommand:
         self._arguments = arguments
 
     def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Self:
-        """Returns the same command with an `idempotency_key` or a `deadline_s`, as for an entity's command."""
+        """Return the same command with an `idempotency_key` or a `deadline_s`, as for an entity's command."""
         return type(self)(self._method.options(idempotency_key=idempotency_key, deadline_s=deadline_s), self._arguments)
 
 
 class RunCommand(_RunCommand, Generic[P]):
-    """``replace`` or ``cancel`` of one run."""
+    """The callable behind ``RunReference.replace`` and ``RunReference.cancel``."""
 
     __slots__ = ()
 
@@ -70,7 +70,7 @@ class RunCommand(_RunCommand, Generic[P]):
 
 
 class SignalCommand(_RunCommand):
-    """``signal`` of one run."""
+    """The callable behind ``RunReference.signal``."""
 
     __slots__ = ()
 
@@ -100,7 +100,7 @@ class RunReference(Generic[P, R]):
         self._reply = reply
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Starts the run if it has not started, and waits for its result.
+        """Start the run if it has not started, and wait for its result.
 
         Args:
             *args: The workflow function's arguments, without the `Run`.
@@ -118,7 +118,7 @@ class RunReference(Generic[P, R]):
         return self._result(start)
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, bool]:
-        """Starts the run if it has not started, without waiting for its result. The start is durable on return.
+        """Start the run if it has not started, without waiting for its result. The start is durable on return.
 
         Args:
             *args: The workflow function's arguments, without the `Run`.
@@ -151,7 +151,7 @@ class RunReference(Generic[P, R]):
         return RunCommand(self._method(run_entity().replace), arguments)
 
     def result(self) -> Coroutine[Any, Any, R]:
-        """Waits until the run has finished.
+        """Wait until the run has finished.
 
         Returns:
             The workflow function's result.
@@ -174,7 +174,7 @@ class RunReference(Generic[P, R]):
         return SignalCommand(self._method(run_entity().signal), _signal_arguments)
 
     def parts(self, *, after: int | str = -1, channel: str = "") -> AsyncIterator[Part]:
-        """Yields the stored parts of one channel, and then new ones, until the run has ended.
+        """Yield the stored parts of one channel, and then new ones, until the run has ended.
 
         It waits for a run that has not started. A part replaces all earlier ones from its offset on, because an
         interrupted or rewound step publishes everything again.
@@ -195,7 +195,7 @@ class RunReference(Generic[P, R]):
         return self._target.listen(self._pid, position_after(after), checked_channel(channel))
 
     async def relay(self, *, channel: str = "", into: str = "") -> None:
-        """Republishes this run's parts in the calling workflow, as they arrive.
+        """Republish this run's parts in the calling workflow, as they arrive.
 
         ::
 
@@ -230,7 +230,7 @@ class RunReference(Generic[P, R]):
         return RunCommand(self._method(run_entity().cancel), tuple)
 
     def terminate(self, reason: str = "") -> Coroutine[Any, Any, list[str]]:
-        """Ends the run at once, in any phase, without running its code. Callers that wait get `RunTerminated`.
+        """End the run at once, in any phase, without running its code. Callers that wait get `RunTerminated`.
 
         Running steps are cancelled. Child runs continue.
 
@@ -247,7 +247,7 @@ class RunReference(Generic[P, R]):
         return self._call(run_entity().terminate, storable(reason))
 
     async def rewind(self, step: str, *, force: bool = False) -> list[str]:
-        """Rewinds a held run to the point before a step, and resumes it.
+        """Rewind a held run to the point before a step, and resume it.
 
         The outcomes of that step and all later ones are dropped. Signals among them become pending again. The run
         returns its permits, and blocks under a limit that are open at that point wait for new ones.
@@ -272,7 +272,7 @@ class RunReference(Generic[P, R]):
         return await self._target.rewind(self._pid, step, force=force)
 
     def status(self) -> Coroutine[Any, Any, RunStatus]:
-        """Returns the run's phase, its current step with the attempt and the last error, and what it waits for."""
+        """Return the run's phase, its current step with the attempt and the last error, and what it waits for."""
         return self._call(run_entity().status)
 
     async def _result(self, start: Coroutine[Any, Any, bool] | None) -> R:

@@ -1,4 +1,4 @@
-"""The errors of other libraries that reject a run, where any other error would hold it. Integrations list them."""
+"""A registry of other libraries' errors that reject a run instead of holding it. Integrations add to it."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _CONVERSIONS: Final[dict[type[BaseException], Callable[[BaseException], Rejected
 
 
 def treat_as_rejection(cls: type[BaseException], convert: Callable[[BaseException], Rejected]) -> None:
-    """Has a run end with ``convert(error)`` if such an error leaves its function. The function can still catch it."""
+    """Make an uncaught ``cls`` reject its run with ``convert(error)``. The workflow function can still catch it."""
     _CONVERSIONS[cls] = convert
 
 
 def as_rejection(error: BaseException) -> BaseException:
-    """Returns the rejection that the error stands for, or else the error."""
+    """Return the rejection that the error stands for, or else the error."""
     for cls, convert in _CONVERSIONS.items():
         if isinstance(error, cls):
             return convert(error)

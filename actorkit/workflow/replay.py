@@ -23,37 +23,37 @@ __all__ = ["HistoryReader", "prepare", "replay"]
 
 _PAGE_EVENTS: Final = 1_000
 _OUTCOMES_AT_ONCE: Final = 200
-"""Outcomes that are replayed in one turn of the loop."""
+"""The number of outcomes that a replay delivers before it yields to the event loop."""
 _codec: Final = entity_type_of(RunEntity).codec
 
 
 class HistoryReader:
-    """Reads one history once. Its attributes are complete when ``outcomes`` has ended."""
+    """Reads the current history of one run, once. Its attributes are complete when ``outcomes`` is exhausted."""
 
     def __init__(self, journal: Journal, stream: str, summary: HistorySummary) -> None:
         self._journal = journal
         self._stream = stream
         self._summary = summary
         self.began: Began
-        """Known with the first outcome."""
+        """The history's first event. It is set once ``outcomes`` has yielded its first item or ended."""
         self.attempts: dict[str, Attempts] = {}
         self.compensations: dict[str, str] = {}
-        """Every step that ever had a compensation, with its name if it is still pending."""
+        """Each step that ever had a compensation, with the compensation's name if it is still pending."""
         self.dropped: dict[str, bytes] = {}
         """The steps that a rewind has dropped, with the digests of their first arguments and request."""
         self.dropped_ends: dict[str, bytes] = {}
-        """The ends of other runs among the dropped outcomes, by the name of the step."""
+        """The stored ends of child runs among the outcomes that a rewind has dropped, by the name of the step."""
         self.committed_after: int | None = None
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
-        """Yields the outcomes that count, in order."""
+        """Yield the history's outcomes in order, without those that a rewind has dropped."""
         summary = self._summary
         after, data, count, rewinds = summary.began_at - 1, b"", 0, summary.rewinds
         while after < summary.version:
             limit = min(_PAGE_EVENTS, summary.version - after)
             page = await self._journal.read_events(self._stream, after=after, limit=limit)
             if not page.sequences or page.sequences[0] != after + 1:
-                # The run has begun anew or has ended since the situation was read.
+                # The run has restarted or ended since the summary was read.
                 raise JournalUnavailable(
                     f"Event {after + 1} of run {self._stream} is gone. If retention has just removed it, try again. "
                     "Otherwise run `actorkit journal verify`."
@@ -95,7 +95,10 @@ class HistoryReader:
 def prepare(
     workflow: Workflow[Any, Any], pid: PersistenceId, rules: int, began: Began, is_replaying: Callable[[], bool]
 ) -> tuple[FunctionExecution, Coroutine[Any, Any, Any]]:
-    """Returns a new execution, and the call of the workflow function that it is to run. Raises ``NonDeterminismError``."""
+    """Return a new execution, and the workflow function's coroutine for it to run.
+
+    Raises ``NonDeterminismError`` if the run's version or arguments do not match the code.
+    """
     if began.version > workflow.version:
         raise NonDeterminismError(
             f"The run has version {began.version}, and this node has version {workflow.version} of {workflow.name}. "
@@ -114,9 +117,9 @@ def prepare(
 
 
 async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution]) -> None:
-    """Gives an execution the whole history, unless it is closed meanwhile. Raises ``NonDeterminismError``.
+    """Deliver the whole history to a new execution, unless it is closed meanwhile. Raises ``NonDeterminismError``.
 
-    ``start`` makes and runs the execution; its second argument says that the run was cancelled before it began.
+    ``start`` creates and runs the execution. Its second argument is True if the run was cancelled before it began.
     """
     outcomes = reader.outcomes()
     try:

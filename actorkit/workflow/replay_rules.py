@@ -1,4 +1,4 @@
-"""The version of the rules by which actorkit replays a workflow function. Each run keeps the rules that it began with."""
+"""The version of the rules by which actorkit replays a workflow function. Each history stores its version."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ RULES: Final = 3
 1. An awaited child run is never cancelled, and its compensation gets the reply of ``start``. An async generator that
    the function drops is closed outside of the run.
 2. An awaited child run is cancelled with its parent and compensated with its result. Async generators are closed in
-   the run. ``as_completed`` refuses coroutines that have no order.
+   the run. ``as_completed`` rejects coroutines that have no order.
 3. ``publish`` in the workflow function publishes, as ``Run.publish`` does. A closure that changes a variable of the
    workflow function holds the run.
 """

@@ -1,8 +1,8 @@
-"""Matches the outcomes of steps without declared arguments, such as closures and model requests, to what is asked.
+"""Checks on replay that a step without declared arguments, such as a closure or a model request, has the same inputs.
 
-A request has two kinds of digests. Its *subjects* leave out what may differ on replay, such as timestamps, generated
-ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* digest leaves nothing out
-and may differ, unless the history has it at another place: then the steps have changed places.
+A ``Request`` has two kinds of digests. Its *subjects* leave out what may differ on replay, such as timestamps,
+generated ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* digest leaves
+nothing out and may differ, unless the history has it at another place: then the steps have changed places.
 
 The digests of subjects are stored, so what they cover must never change. Pure.
 """
@@ -36,13 +36,13 @@ _GENERATED: Final = re.compile(
 _EPOCH_MIN_S: Final = 1e9
 _DEPTH_MAX: Final = 50
 VALUES_MAX: Final = 1_000
-"""A variable that holds more values is not compared. Each step of a loop over it would read all of them."""
+"""A variable that holds more values than this is not compared, because each step of a loop over it would read all."""
 
 
 def request_of(
     memory: Memory, subjects: Iterable[object], others: Iterable[object] = (), *, values_max: int = VALUES_MAX
 ) -> Request:
-    """Returns the request for values that a replay must not replace, and for ``others`` that it may.
+    """Return the digests of a step's inputs: ``subjects``, which a replay must keep, and ``others``, which may differ.
 
     ``values_max`` applies to each subject.
     """
@@ -54,7 +54,7 @@ def request_of(
 
 
 def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_max: int = VALUES_MAX) -> bytes:
-    """Returns a digest of the data in any value, which is the same in every process and on every version of Python.
+    """Return a digest of the data in any value, which is the same in every process and on every version of Python.
 
     Unless ``exact``, all timestamps, durations, UUIDs and measured floats are alike, also within text.
     """
@@ -126,7 +126,7 @@ def _is_usual(value: Any, default: object) -> bool:
 
 @lru_cache(maxsize=1024)
 def _defaults(record: Any) -> dict[str, Any]:
-    """The constant defaults of a record's fields. Factories are not called, because they may have effects."""
+    """Return the constant defaults of a record's fields. Factories are not called: they may have effects."""
     if dataclasses.is_dataclass(record):
         return {field.name: field.default for field in dataclasses.fields(record)}
     if hasattr(record, "__struct_defaults__"):
@@ -141,12 +141,13 @@ class Matcher:
 
     def __init__(self) -> None:
         self._asked: dict[tuple[str, bytes], str] = {}
-        """The exact digests that differed from the history's, by the step's name, each with the first such step."""
+        """The replay's exact digests that differed from the stored ones, by step name, each with its first step's key.
+        """
         self._stored: dict[tuple[str, bytes], str] = {}
-        """The history's side of those."""
+        """The stored exact digests that differed from the replay's, in the same form as ``_asked``."""
 
     def difference(self, outcome: StepOutcome, asked: Request) -> str | None:
-        """Says why a stored outcome does not answer what its step asks; ``None`` if it does."""
+        """Describe how a step's inputs differ from those of its stored outcome, or return ``None`` if they match."""
         stored = outcome.request
         if stored is None or stored == asked:
             return None

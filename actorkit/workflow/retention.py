@@ -1,9 +1,12 @@
-"""Retention: removes finished runs, earlier histories of runs, old records of built-in entities, the events of deleted
-entities with ``keep_deleted``, and the expired idempotency keys of ids that do not live.
+"""Removes old records from the journal.
+
+These are finished runs, earlier histories of runs, old records of built-in entities, the events of deleted entities
+with ``keep_deleted``, and the expired idempotency keys of ids that are deleted or have no events.
 
 Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
-deletion is ordered with every other call to it. From then on it is like any stream with an origin: its records are
-removed in small transactions, and a sweep that is interrupted is continued by a later one, on any node.
+deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
+a checkpoint): the records before that are removed in small transactions. A sweep that is interrupted is continued by a
+later one, on any node.
 """
 
 from __future__ import annotations
@@ -43,9 +46,9 @@ _SWEEPS_PER_KEEP: Final = 10
 _INTERVAL_MIN_S: Final = 0.5
 _INTERVAL_MAX_S: Final = 3600.0
 _FIRST_SWEEP_MAX_S: Final = 30.0
-"""A node that restarts more often than once per interval still sweeps."""
+"""The longest delay of the first sweep, so that a node that restarts often still sweeps."""
 _LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
-"""The sweep for leftovers reads the name of every stream, and keys last for more than a day."""
+"""The interval of ``_LeftoverSweeper``. It is long because that reads every stream's name, and keys last over a day."""
 _LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
 _POSTPONED_MAX: Final = 100_000
@@ -64,7 +67,7 @@ class Retention:
         self._is_closed = False
 
     def add(self, entity_type: EntityType) -> None:
-        """Starts to sweep the entities of this type."""
+        """Start to sweep the entities of this type."""
         keep: timedelta | None = entity_type.cls.__keep__
         removing = parts_of(self._services.store).removals
         if removing is None or entity_type.name in self._types or self._is_closed:
@@ -76,7 +79,7 @@ class Retention:
             self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
 
     async def sweep(self) -> None:
-        """Removes now what is old enough in this node's shards. Raises ``JournalError``."""
+        """Remove at once the expired records of this node's shards. Raises ``JournalError``."""
         # Leftovers come last, because removing a run lets the outcomes of its steps expire.
         for sweeper in sorted(self._sweepers, key=lambda each: isinstance(each, _LeftoverSweeper)):
             await sweeper.sweep()
@@ -106,7 +109,7 @@ class _Sweeper(ABC):
         self.type = entity_type.name
         self._lock = asyncio.Lock()
         self._postponed: dict[str, int] = {}
-        """Streams that are still needed, or could not be read, each with the time of the next look at it."""
+        """The streams that are still needed or could not be read, each with the time at which it is checked again."""
         self.faulty: set[str] = set()
         """The streams that are postponed because of an error."""
         self.has_failed = False
@@ -143,7 +146,7 @@ class _Sweeper(ABC):
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
-        """Carries out the removals that ``plan`` gives for each stream, one after another."""
+        """Carry out the removals that ``plan`` returns for each stream, until no stream has more."""
         while removals := list((await self._each(streams, plan)).values()):
             results = await self._removing.remove_records(removals)
             done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
@@ -154,7 +157,7 @@ class _Sweeper(ABC):
             streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
 
     def _passivate(self, stream: str) -> None:
-        """An activation that stays has an outdated sequence. Its next append conflicts, and it recovers."""
+        """Passivate an idle entity whose stream was removed. A busy one recovers when its next append conflicts."""
         entity = self._region.memory.here.get(PersistenceId.parse(stream))
         if entity is not None and entity.idle:
             self._region.memory.remove(entity)
@@ -164,7 +167,10 @@ class _Sweeper(ABC):
         return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
 
     async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
-        """Works on the streams concurrently. One that fails, or has no result, is postponed and stops no other."""
+        """Run ``work`` on the streams concurrently.
+
+        A stream that fails or has no result is postponed, and stops no other.
+        """
         results = await asyncio.gather(*map(work, streams), return_exceptions=True)
         found: dict[str, T] = {}
         for stream, result in zip(streams, results, strict=True):
@@ -201,7 +207,7 @@ class _HistorySweeper(_Sweeper):
         until_us = max(now_us - self._keep // _MICROSECOND, 0)
         for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
             await self._sweep_runs(trimmer, phase, until_us)
-        await self._sweep_origins(trimmer, until_us)
+        await self._sweep_stream_starts(trimmer, until_us)
 
     async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
         read, after = partial(self._services.store.read_runs, self.type, phase, until_us=until_us), None
@@ -213,11 +219,11 @@ class _HistorySweeper(_Sweeper):
                     return
                 await self._trim(trimmer, await self._expire(trimmer, streams, ended))
 
-    async def _sweep_origins(self, trimmer: Trimmer, until_us: int) -> None:
+    async def _sweep_stream_starts(self, trimmer: Trimmer, until_us: int) -> None:
         read, after = partial(self._removing.read_origins, self.type, until_us=until_us), PendingOrigin(-1, "", 0)
-        while origins := await read(after=after, limit=_LISTED_AT_ONCE):
-            after = origins[-1]
-            newest = {origin.stream: origin.sequence for origin in origins}
+        while starts := await read(after=after, limit=_LISTED_AT_ONCE):
+            after = starts[-1]
+            newest = {start.stream: start.sequence for start in starts}
             for streams in self._batches(newest):
                 if not await self._turn_on("retention"):
                     return
@@ -228,7 +234,10 @@ class _HistorySweeper(_Sweeper):
         return features.is_on(feature) or (features.may_try(feature) and not await features.turn_on(feature))
 
     async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
-        """Has the finished runs that are not needed delete themselves. Returns the sequence of each deletion."""
+        """Delete the finished runs that nothing needs any more.
+
+        Return the sequence number of each deletion, by stream.
+        """
 
         async def check(stream: str) -> Expiry | None:
             if await trimmer.has_live_keys(stream):
@@ -248,16 +257,16 @@ class _HistorySweeper(_Sweeper):
         counts = await count_removals(self._services.store, {name: each.removals for name, each in needless.items()})
         return await self._each(list(needless), expire)
 
-    async def _trim(self, trimmer: Trimmer, origins: Mapping[str, int]) -> None:
-        """Removes the records before these origins, as far as they are not needed."""
+    async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
+        """Remove the unneeded records before each stream's start, which is given as a sequence number."""
 
         async def plan(stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
             return await trimmer.next_removal(
-                shard.number, shard.epoch, stream, origins[stream], keeps_deletion=self._keeps_deletion
+                shard.number, shard.epoch, stream, starts[stream], keeps_deletion=self._keeps_deletion
             )
 
-        await self._remove(list(origins), plan)
+        await self._remove(list(starts), plan)
 
 
 class _LeftoverSweeper(_Sweeper):
@@ -265,7 +274,7 @@ class _LeftoverSweeper(_Sweeper):
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""
-        # Nobody has asked for this sweep, so it must not be what locks an older release out of the journal.
+        # No user has asked for this sweep, so it must not turn on a feature that locks older releases out.
         if (await store.features()).isdisjoint({"deletion", "retention"}):
             return
 

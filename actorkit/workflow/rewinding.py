@@ -21,12 +21,12 @@ __all__ = ["rewind"]
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
 _OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
-"""How the names of the steps begin by which ``limits.permit`` gets and returns permits."""
+"""The prefixes of the names of the steps by which ``limits.permit`` requests and returns permits."""
 _RELAYED: Final = " relayed"
 
 
 async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
-    """Drops the outcome of ``step`` and all later ones, and returns the dropped steps. Raises ``Rejected``."""
+    """Drop the outcome of ``step`` and all later ones, and return the dropped steps. Raises ``Rejected``."""
     status = await run_call(region, pid, RunEntity.status)
     if status.phase != Phase.HELD:
         raise Rejected(
@@ -62,12 +62,12 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
 
 
 def _is_step(outcome: StepOutcome) -> bool:
-    """True for the outcome of a step that the workflow's own code has asked for."""
+    """Return True for the outcome of a step that the workflow's own code has asked for."""
     return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
 
 
 async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
-    """Raises ``Rejected`` if the run would relay a run that retention has removed, and so wait for ever."""
+    """Raise ``Rejected`` if the run would forward the parts of a removed run, and so wait for ever."""
     for name in dict.fromkeys(each.name for each in dropped if each.name.endswith(_RELAYED) and "/" in each.name):
         other = PersistenceId.parse(name.removesuffix(_RELAYED))
         if not (await run_call(region, other, RunEntity.status)).phase:
@@ -78,7 +78,10 @@ async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
 
 
 def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
-    """The index of the last outcome that has this key, name or label."""
+    """Return the index of the last outcome whose key, name or label is ``step``.
+
+    Raises ``Rejected`` if there is none.
+    """
     steps = [
         (place, each) for place, each in enumerate(outcomes) if not (each.is_time or each.is_cancel or each.is_rewind)
     ]
@@ -90,7 +93,7 @@ def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
 
 
 def _called(outcome: StepOutcome) -> tuple[str, ...]:
-    """The entity type and the handler, if the step is a call of an entity."""
+    """Return the entity type and the handler's name if the step is a call to an entity, or else an empty tuple."""
     entity_type, slash, rest = outcome.name.partition("/")
     is_call = slash and outcome.digest and "." in rest
     return (entity_type, rest.rpartition(".")[2]) if is_call else ()
@@ -106,7 +109,7 @@ def _is_command(region: Region, outcome: StepOutcome) -> bool:
 
 
 def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
-    """The signal or the cancellation that an outcome has consumed."""
+    """Return the signal or the cancellation that an outcome has consumed, or ``None``."""
     if outcome.is_cancel:
         return PendingSignal(0, "", b"", b"", outcome.at_us)
     if outcome.name.startswith(_SIGNAL) and _is_step(outcome):

@@ -1,4 +1,4 @@
-"""What a drive does differently for a history that was rewound. Pure."""
+"""The special handling of steps and outcomes in a run whose history was rewound. Pure."""
 
 from __future__ import annotations
 
@@ -14,14 +14,17 @@ __all__ = ["AfterRewind"]
 
 
 class AfterRewind:
-    """Stands between the execution of a rewound run and its dispatcher."""
+    """Filters the steps and outcomes that pass between the execution of a rewound run and its dispatcher."""
 
     def __init__(self, dropped_ends: dict[str, bytes]) -> None:
         self._dropped_ends = dropped_ends
         self._withheld: list[Step[Any]] = []
 
     def admit(self, execution: FunctionExecution, asked: list[Step[Any]]) -> list[Step[Any]]:
-        """Returns the steps for the dispatcher. Those in a block that waits for its permit again are returned later."""
+        """Return the steps that may start.
+
+        A step in a block that waits for a new permit is returned by a later call.
+        """
         steps, self._withheld = self._withheld + asked, []
         admitted: list[Step[Any]] = []
         for step in steps:
@@ -32,10 +35,10 @@ class AfterRewind:
         return admitted
 
     def forget_steps(self) -> None:
-        """Forgets the withheld steps, before all open steps are given to ``admit`` again."""
+        """Forget the withheld steps, before all open steps are given to ``admit`` again."""
         self._withheld = []
 
     def restored(self, outcome: StepOutcome) -> StepOutcome:
-        """Gives a wait for a run that retention has removed the end that the wait had before the rewind."""
+        """Return ``outcome``, or the child's end from before the rewind if retention has since removed the child."""
         reply = self._dropped_ends.get(outcome.name) if outcome.rejection and not outcome.digest else None
         return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, rejection=b"")

@@ -48,7 +48,7 @@ class Undo(Protocol[T_contra]):
 
 
 class Beginner(Protocol[P]):
-    """A workflow."""
+    """The part of ``Workflow`` that ``Run.again`` needs: it serializes the arguments of a new run."""
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
 
@@ -94,7 +94,7 @@ class Run:
         return self._random
 
     def new_id(self) -> str:
-        """Returns a new unique id of 32 lowercase hexadecimal digits. It is the same on replay and after a restore."""
+        """Return a new unique id of 32 lowercase hexadecimal digits. It is the same on replay and after a restore."""
         return f"{self.random.getrandbits(128):032x}"
 
     @overload
@@ -102,7 +102,7 @@ class Run:
     @overload
     def get(self, cls: Addressed[S], id: str) -> S: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to an entity or to another run. Each call through it is a step of this run.
+        """Return a reference to an entity or to another run. Each call through it is a step of this run.
 
         Args:
             cls: An entity class, or a function marked with `@workflow`.
@@ -120,7 +120,7 @@ class Run:
     def do(
         self, call: Coroutine[Any, Any, T], *, undo: Coroutine[Any, Any, object] | Undo[T]
     ) -> Coroutine[Any, Any, T]:
-        """Runs a step that is compensated if the run fails: `await run.do(pool.reserve(3), undo=pool.release)`.
+        """Run a step that is compensated if the run fails: `await run.do(pool.reserve(3), undo=pool.release)`.
 
         Compensations run last, newest first. A rejected compensation does not stop the others. If the workflow stopped
         waiting for the step and never got its result, the step is compensated even when the run succeeds.
@@ -146,7 +146,7 @@ class Run:
         attempts: int | None = None,
         timeout_s: float | None = None,
     ) -> T:
-        """Runs a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
+        """Run a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
         This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
 
@@ -173,7 +173,7 @@ class Run:
         """
         execution = self._execution
         captures = Captures(execution.memory, function, callers())
-        # Runs that an earlier release began go on as they would have there.
+        # Runs that an earlier release began keep the behaviour of that release.
         if captures.variables and execution.rules > 2:
             function = partial(guarded, execution, function, captures.variables)
         work = closure_call(name, function, attempts, timeout_s)
@@ -185,7 +185,7 @@ class Run:
         return cast("T", await step.future)
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
-        """Waits for a signal that was or will be sent with `RunReference.signal`.
+        """Wait for a signal that was or will be sent with `RunReference.signal`.
 
         There is no time limit unless you use `asyncio.timeout`. A wait that is cancelled or times out consumes no
         signal.
@@ -206,7 +206,7 @@ class Run:
         return cast("T", await step.future)
 
     def publish(self, part: object, *, channel: str = "") -> None:
-        """Streams a chunk of output to the readers of `RunReference.parts`. In a step it is `actorkit.publish`.
+        """Stream a chunk of output to the readers of `RunReference.parts`. In a step it is `actorkit.publish`.
 
         Args:
             part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
@@ -221,7 +221,7 @@ class Run:
         add_part(encode_part(part), checked_channel(channel))
 
     def again(self, workflow: Beginner[P], *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Restarts the run under the same id with an empty history: `run.again(watch, since=run.now)`.
+        """Restart the run under the same id with an empty history: `run.again(watch, since=run.now)`.
 
         Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
         and unconsumed signals carry over. This method does not return.
@@ -235,7 +235,7 @@ class Run:
         raise Again(workflow.beginning(*args, **kwargs))
 
     def commit(self) -> None:
-        """Marks the point of no return. Completed steps will not be compensated, and the run can no longer be
+        """Mark the point of no return. Completed steps will not be compensated, and the run can no longer be
         cancelled.
 
         Later steps must not be rejected: an uncaught rejection after this point holds the run.
@@ -245,7 +245,7 @@ class Run:
 
 
 def current_run() -> Run:
-    """Returns the run whose workflow function is executing, for helpers that are not given it as an argument.
+    """Return the run whose workflow function is executing, for helpers that are not given it as an argument.
 
     Raises ``RuntimeError`` anywhere else, also in a step.
     """
@@ -256,7 +256,7 @@ def current_run() -> Run:
 
 
 def in_workflow() -> bool:
-    """Returns True in a workflow function and in its tasks, where ``current_run()`` works. It is False in a step."""
+    """Return True in a workflow function and in its tasks, where ``current_run()`` works. It is False in a step."""
     return current_execution() is not None
 
 
@@ -265,7 +265,7 @@ def _earlier_digests(value: object) -> Iterator[bytes]:
 
 
 def digest_of(value: object, defaults: Mapping[int, Any] | None = None) -> bytes:
-    """A digest that differs for unequal values. Raises ``DeclarationError`` if the value cannot be serialized."""
+    """Return a digest that differs for unequal values. Raises ``DeclarationError`` if ``value`` is not serializable."""
     try:
         return blake2b(msgspec.msgpack.encode(canonical(value, defaults)), digest_size=16).digest()
     except RecursionError:

@@ -20,16 +20,16 @@ class Attempt:
         self.run = run
         self.step = step
         self.number = number
-        """Counts from 1, across restarts."""
+        """The number of this attempt, from 1, counted across restarts."""
         self.take_back_parts = take_back_parts
         """Drops the parts that this attempt has published."""
         self.limit: TimeLimit | None = None
         self.is_cancelled = False
-        """True once nobody waits for its result. Threads read it."""
+        """True once the attempt's result is unwanted. A step in a thread reads it through ``step_cancelled``."""
 
 
 current_attempt: Final[ContextVar[Attempt]] = ContextVar("actorkit_attempt")
 under_key: Final[ContextVar[Callable[[], str]]] = ContextVar("actorkit_step_key")
-"""Makes the key of the step that runs here."""
+"""A function that returns the idempotency key of the current step."""
 publisher: Final[ContextVar[Callable[[bytes, str], None]]] = ContextVar("actorkit_publisher")
-"""Publishes an encoded part in a channel, for the step that runs here."""
+"""A function that publishes an encoded part in a channel, on behalf of the current step."""

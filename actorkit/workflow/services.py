@@ -1,4 +1,4 @@
-"""What the runs of one node share."""
+"""The services that all runs of one node share."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from actorkit.workflow.work import FunctionCall, Slot
 __all__ = ["RunServices", "Slots"]
 
 _SEEN_ALIVE_MAX: Final = 50_000
-"""For further runs a replay costs one more commit."""
+"""The most entries in ``seen_alive``. A run without an entry only costs one more commit when it is replayed."""
 
 
 class Slots:
@@ -35,7 +35,10 @@ class Slots:
         self._waiting: deque[Callable[[], bool]] = deque()
 
     def request(self, take: Callable[[], bool]) -> None:
-        """Calls ``take`` when a slot is free, first come first served. It returns False if it needs none any more."""
+        """Call ``take`` when a slot is free, in order of request.
+
+        ``take`` returns False if it does not need the slot.
+        """
         self._waiting.append(take)
         self._hand_out()
 
@@ -51,7 +54,7 @@ class Slots:
 
 @dataclass(slots=True, kw_only=True)
 class RunServices:
-    """The services that all drives of a process share. The runner supplies them."""
+    """The services that all coordinators of a node share. ``RunHost`` supplies them."""
 
     loop: asyncio.AbstractEventLoop
     region: Region
@@ -65,14 +68,18 @@ class RunServices:
     grace: Grace
     quarantine: Quarantine
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
-    """Begins a function marked with ``@step``, of that name; a test may look on."""
+    """Creates the coroutine of one attempt, given the step's name and work.
+
+    The testing kit replaces it to watch steps.
+    """
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
     execute_later: Callable[[str, float, int], None]
-    """Goes on with a run from its journal: its stream, the delay in seconds, and ``signals_after``."""
+    """Schedules the replay of a run, given its stream, the delay in seconds, and the coordinator's ``signals_after``.
+    """
     set_idle: Callable[[str, bool], None]
-    """Says whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
+    """Records whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]
-    """Called with the stream of a run that is not in memory here any more."""
+    """Called with the stream of a run whose coordinator has closed."""
     parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""
@@ -80,7 +87,10 @@ class RunServices:
     """Runs that are about to be replayed although no crash has interrupted them, each with its shard's tenure."""
 
     def note_alive(self, stream: str, tenure: int) -> None:
-        """Notes that the run's next replay counts no interruption, unless its shard has had another owner by then."""
+        """Record that the run's next replay follows no crash.
+
+        That holds only while its shard has the same ``tenure``.
+        """
         if len(self.seen_alive) >= _SEEN_ALIVE_MAX:
             self.seen_alive.clear()
         self.seen_alive[stream] = tenure

@@ -1,7 +1,7 @@
-"""Signals and timers: which of them a run receives next. Pure.
+"""Decides which signal or timer a run receives next. Pure.
 
-They take effect in the order in which they happened, however late the run is executed. A signal counts from the time
-when it was accepted, and a timer from the time when it was due.
+Signals and timers take effect in the order in which they happened, however late the run is executed. A signal counts
+from the time when it was accepted, and a timer from the time when it was due.
 """
 
 from __future__ import annotations
@@ -35,17 +35,20 @@ class Signals:
     def __init__(self) -> None:
         self.pending: list[PendingSignal] = []
         self.newest = 0
-        """The number of the newest signal that the run knows."""
+        """The number of the newest signal that this run has seen."""
         self._unmatched_at = -1
-        """``FunctionExecution.waits_changes`` when no pending signal had a wait."""
+        """The value of ``FunctionExecution.waits_changes`` at the last search that matched no signal to a wait."""
 
     @property
     def cancel(self) -> PendingSignal | None:
-        """The pending cancellation."""
+        """The pending cancellation, or ``None``."""
         return next((signal for signal in self.pending if not signal.name), None)
 
     def resume(self, stored: Iterable[PendingSignal], newest: int) -> None:
-        """Takes the pending signals of a stored history, whose newest signal has this number."""
+        """Load the pending signals of a stored history.
+
+        ``newest`` is the number of the last signal that it accepted.
+        """
         self.pending = [*stored, *(signal for signal in self.pending if signal.number > newest)]
         self.newest, self._unmatched_at = max(self.newest, newest), -1
 
@@ -56,9 +59,10 @@ class Signals:
     def next_outcome(
         self, execution: FunctionExecution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
     ) -> tuple[StepOutcome, PendingSignal | None] | None:
-        """The next signal or due timer as an outcome, with the signal that it consumes.
+        """Return the next signal or due timer as an outcome, with the signal that it consumes, or ``None``.
 
-        The outcome of a step goes before a timer. It goes after a signal, because it might end the wait for that.
+        The outcome of a step goes before a timer. It goes after a signal, because it might end the wait for that
+        signal.
         """
         signal, step = (None, None) if timers_only or not self.pending else self._first_awaited(execution)
         if signal is None and step_has_ended:
@@ -77,7 +81,7 @@ class Signals:
         return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal
 
     def _first_awaited(self, execution: FunctionExecution) -> tuple[PendingSignal | None, Step[Any] | None]:
-        """The oldest signal that is a cancellation or has a wait, with the oldest such wait."""
+        """Return the oldest signal that is a cancellation or is awaited, with the oldest step that waits for it."""
         if self._unmatched_at == execution.waits_changes:
             return None, None
         for signal in self.pending:
@@ -94,7 +98,7 @@ class Signals:
 
 
 def waiting_for(execution: FunctionExecution, children: Iterable[str]) -> tuple[str, ...]:
-    """Describes the signals, the runs and the next timer that an execution waits for."""
+    """Describe the signals, the runs and the next timer that an execution waits for."""
     shown: list[str] = []
     for same in islice(execution.waits.values(), _SHOWN_MAX + 1):
         wait = next(iter(same)).work

@@ -39,18 +39,18 @@ _WHY_MAX_CHARS: Final = 10_000
 
 
 class Phase:
-    """The phases of a run, as the table of runs has them."""
+    """The phases of a run, as the table of runs stores them."""
 
     RUNNING: Final = "running"
     WAITING: Final = "waiting"
     """The run waits for a signal or a timer, and is in no node's memory."""
     HELD: Final = "held"
-    """The code has failed, or does not fit what has happened: it goes on with the next release, or ``retry``."""
+    """The workflow's code has a bug or does not match the history. The run continues after a deploy or a ``retry``."""
     DONE: Final = "done"
     REFUSED: Final = "refused"
-    """The run was refused or cancelled, and its steps are undone."""
+    """The run was rejected, was cancelled or timed out, and its steps are compensated."""
     STUCK: Final = "stuck"
-    """The run was refused, and a step could not be undone: a person has to look at it."""
+    """The run was rejected, and a step could not be compensated. An operator has to look at it."""
 
 
 class RunState(State):
@@ -77,24 +77,24 @@ class RunState(State):
     wake_us: int = 0
     compensations: dict[str, str] = field(default_factory=dict[str, str])
     watchers: list[str] = field(default_factory=list[str])
-    """Runs that have left memory while they wait for this one."""
+    """The streams of the passivated parent runs to wake when this run ends."""
     observers: dict[str, int] = field(default_factory=dict[str, int])
-    """The schedules and limits to notify of the end, each with the seed that it has asked about, or 0."""
+    """The schedules and limits to notify of the end, each with the seed of the history that it observes, or 0."""
     seed: int = 0
     began_seed: int = 0
     """The seed with which the history began. A rewind changes ``seed`` only."""
     removals: int | None = None
     parents: list[str] = field(default_factory=list[str])
-    """The run that has started this one, and the watchers at its end. Retention keeps the result while they run."""
+    """The run that started this one, and the watchers at its end. Retention keeps the result until they have ended."""
     not_compensated: int = field(default=0, name="not_undone")
     published: int = 0
     from_function: int = field(default=0, name="said")
     channels: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
-    """``published`` and ``from_function`` of each named channel."""
+    """For each named channel, the number of its stored parts, and how many the workflow function itself published."""
     cuts: tuple[Cut, ...] = ()
     """The cuts that rewinds have made in the channels, also in earlier histories."""
     next: Beginning | None = None
-    """The next beginning, for when the run has ended."""
+    """The arguments of the replacement that begins when the current history ends, if ``replace`` was called."""
     next_cause: bytes = b""
     next_signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     result: bytes = b""
@@ -243,8 +243,9 @@ class RunState(State):
 
 
 def chained(chain: bytes, outcomes: bytes) -> bytes:
-    """The digest of all outcomes up to these. A count is not enough: two nodes may have delivered equally many
-    outcomes, but different ones.
+    """Return the digest ``chain`` extended by these encoded outcomes.
+
+    A count would not identify a history: two nodes may have delivered equally many outcomes, but different ones.
     """
     for start in range(0, len(outcomes), PIECE_BYTES):
         chain = blake2b(chain + outcomes[start : start + PIECE_BYTES], digest_size=8).digest()

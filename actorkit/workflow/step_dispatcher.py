@@ -1,4 +1,4 @@
-"""Dispatcher: executes the steps of one run, retries them, and stops those that the run has abandoned."""
+"""Executes the steps of one run, retries them, and stops those that the workflow function has abandoned."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ __all__ = ["StepDispatcher"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _UNSTORED_MAX: Final = 128
-"""Outcomes that are not stored, on their way or not: beyond that no step begins."""
+"""No step starts while the run has more unconfirmed outcomes than this, whether or not they have been sent."""
 _SHOWN_FAILURES: Final = 3
 """From this many failures on, a step is logged and shown in the table of runs."""
 _RECORDED_FAILURES: Final = 100
-"""Of a step without a limit of attempts, the history has this many failures, and then every hundredth."""
+"""A step with unlimited attempts stores each failure up to this count, and after that only every hundredth."""
 _SUSPECT_ROUNDS: Final = 2
-"""A step is a suspect for this many interruptions before it is held."""
+"""The number of interruptions that a step spends in the quarantine before its run is held."""
 _ABANDONED: Final = rejection_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
 
 
 class StepDispatcher:
-    """The steps of one run that have no outcome, other than waits for signals. Implements ``RunSteps``."""
+    """Starts and tracks the unfinished steps of one run, except waits for signals. Implements ``RunSteps``."""
 
     def __init__(
         self, services: RunServices, stream: str, fence: tuple[int, int], saver: ProgressSaver, channels: Channels
@@ -58,24 +58,31 @@ class StepDispatcher:
         self.changed: Callable[[], None] = _nothing
         """Called when there is a new outcome, something to save or a reason to hold the run, or the shard is lost."""
         self.outcomes: deque[StepOutcome] = deque()
-        """Outcomes that the function has not been told."""
+        """The outcomes of finished steps that have not been delivered to the workflow function."""
         self.why_held = ""
         self.surely_new = 0
-        """Steps that are asked for after this many outcomes have surely not begun before."""
+        """The outcome count from which requested steps cannot have been started by an earlier owner of the run.
+
+        It is the stored count plus the most that an owner runs ahead. Commands before it are sent as possible
+        repetitions.
+        """
         self.children: dict[Step[Any], str] = {}
-        """The steps that do nothing but wait for another run, with its stream."""
+        """The steps that only wait for a child run, each with the child's stream."""
         self._jobs: dict[Step[Any], Job] = {}
         self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
-        """Jobs that have failed, or that go on although they are abandoned."""
+        """The jobs to show in the run's status first: those that have failed, or keep running although abandoned."""
         self._blocked: deque[Job] = deque()
-        """Jobs that rest on what is not stored yet, in the order in which that is stored."""
+        """The jobs that wait for earlier outcomes to be stored, in the order in which they can start."""
         self._dropped: dict[str, bytes] = {}
         self._is_halted = False
         self._resumed_at = -1
-        """After a possible crash, the number of stored outcomes. A step that rests on no more may have begun."""
+        """The number of stored outcomes after a possible crash, or -1.
+
+        A step that depends on no more may have begun.
+        """
         self._deferred: list[Job] = []
-        """Jobs that do not start because the shard is to leave."""
+        """The jobs that do not start because their shard is leaving this node."""
         self._has_results = False
         self.running = 0
         self.flushes = 0
@@ -83,12 +90,12 @@ class StepDispatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if there is more to do than to wait for other runs."""
+        """True if the run has a step other than a wait for a child run."""
         return len(self._jobs) > len(self.children)
 
     @property
     def only_follows(self) -> bool:
-        """True if there are steps, and all of them wait for other runs or relay their parts."""
+        """True if the run has steps, and all of them wait for other runs or forward their parts."""
         return 0 < len(self._jobs) == len(self.children) + len(self._forwarding)
 
     @property
@@ -102,7 +109,7 @@ class StepDispatcher:
         return not shard.epoch or shard.draining or shard.tenure != self._fence[1]
 
     def activity(self) -> Activity | None:
-        """Describes the step that matters most to an operator; ``None`` if there is no step."""
+        """Describe the step that matters most to an operator; ``None`` if there is no step."""
         job = next(iter(self._notable or self._jobs.values()), None)
         if job is None:
             return None
@@ -113,12 +120,12 @@ class StepDispatcher:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
         return Activity(storable(step.label), job.attempt, job.error, why, failures=job.failed)
 
-    # ------------------------------------------------------------------------------------------- asked by the drive
+    # ---------------------------------------------------------------------------------------- called by the coordinator
 
     def resume(
         self, steps: Iterable[Step[Any]], outcome_count: int, attempts: dict[str, Attempts], dropped: dict[str, bytes]
     ) -> None:
-        """Takes the steps that are open after a replay."""
+        """Queue the steps that are open after a replay, and restore the counts of their attempts."""
         self._dropped = dropped
         self.surely_new = outcome_count + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
         after_crash = self._services.seen_alive.pop(self._stream, None) != self._fence[1]
@@ -129,7 +136,7 @@ class StepDispatcher:
                 self._notable[job] = None
 
     def add(self, steps: Iterable[Step[Any]]) -> None:
-        """Takes steps that the function has just asked for. ``begin`` starts them."""
+        """Queue steps that the workflow function has just requested. ``begin`` starts them."""
         for job in self._add(steps, is_replayed=False):
             if job.step.depends_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
                 job.resume(None, after_crash=True)
@@ -142,7 +149,7 @@ class StepDispatcher:
                 yield job
 
     def begin(self, outcome_count: int) -> None:
-        """Starts the steps that depend on no outcome that could still be lost."""
+        """Start the steps that depend on no outcome that could still be lost."""
         saver, blocked = self._saver, self._blocked
         while blocked:
             job = blocked[0]
@@ -157,7 +164,7 @@ class StepDispatcher:
             self._start(job)
 
     def abandon(self, step: Step[Any]) -> None:
-        """Stops a step that the function does not wait for any more, unless a cleanup needs its outcome."""
+        """Stop a step that the function does not wait for any more, unless a cleanup needs its outcome."""
         job = self._jobs.get(step)
         if job is None:
             return
@@ -167,20 +174,23 @@ class StepDispatcher:
             self._stop(job)
 
     def stop_all(self) -> bool:
-        """Stops all steps; the function has ended. True: none is running any more."""
+        """Stop all steps, because the workflow function has ended. Return True if none is still running."""
         for job in list(self._jobs.values()):
             self._stop(job)
         return not self._jobs
 
     def halt(self) -> None:
-        """Starts nothing any more; the run is held. That does not count against the attempts of its steps."""
+        """Start no further attempt, because the run is held. That does not count against the attempts of its steps."""
         self._is_halted = True
         for job in self._jobs.values():
             if job.limit is not None or job.is_recorded:
                 self._saver.add_attempts(job.record(running=False))
 
     def close(self, *, cancel: bool) -> None:
-        """Forgets all steps. ``cancel``: running functions are cancelled, since they may start again elsewhere."""
+        """Forget all steps.
+
+        With ``cancel``, also cancel running step functions, since they may start again elsewhere.
+        """
         self._is_halted, self.changed = True, _nothing
         self._services.grace.runs[self._fence[0]].pop(self, None)
         if self.running:
@@ -200,7 +210,7 @@ class StepDispatcher:
         for collection in (self._blocked, self._notable, self._forwarding, self._deferred, self.children):
             collection.clear()
 
-    # ------------------------------------------------------------------------------------ asked when the shard leaves
+    # -------------------------------------------------------------------------------------------------- called by Grace
 
     def flush(self) -> None:
         if self._has_results:
@@ -246,7 +256,7 @@ class StepDispatcher:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
         elif isinstance(work, PartForwarding):
-            # It takes no slot, or relays could take all of them from the steps that they wait for.
+            # Forwarding takes no slot, or it could take all slots from the steps that it waits for.
             self._forwarding.add(job)
             self._begin_task(job)
         elif job.interrupted > 1:
@@ -259,7 +269,7 @@ class StepDispatcher:
         self.changed()
 
     def _failed(self, job: Job, raised: BaseException) -> None:
-        """Retries a step later, unless that is useless: a technical failure is no outcome."""
+        """Handle a failed attempt: schedule a retry, give the step up, or hold the run if no retry can help."""
         cause = permanent_cause(raised)
         error = error_text(cause or raised)
         if cause is not None and (job.limit is None or isinstance(cause, HoldRun)):
@@ -335,7 +345,7 @@ class StepDispatcher:
         self.why_held = self.why_held or why
 
     def _key_of(self, step: Step[Any]) -> str:
-        """The same for all attempts of the step, and for no other step of any run."""
+        """Return the step's idempotency key, which is the same in all its attempts and unique among all runs."""
         scope = self._saver.key_scopes[isinstance(step.work, FunctionCall)]
         named = f"{self._stream}\n{scope}\n{step.name}\n{step.number}"
         if step.key in self._dropped:
@@ -348,7 +358,10 @@ class StepDispatcher:
     # ------------------------------------------------------------------------------------------------ calls of entities
 
     def _call(self, job: Job, asked: Call[Any]) -> None:
-        """Calls an entity. It acts once: its answer is stored there under the step's key."""
+        """Send a step's call to its entity.
+
+        A command takes effect once, because its reply is stored under the step's key.
+        """
         services, step = self._services, job.step
         if self.is_lost or not services.region.shards[self._fence[0]].lease_is_valid():
             # Another node may execute the run by now.
@@ -383,7 +396,7 @@ class StepDispatcher:
     # ------------------------------------------------------------------------------------ functions and waits for runs
 
     def _start_suspect(self, job: Job) -> None:
-        """Starts a step that has been interrupted more than once, or holds the run if the step is the cause."""
+        """Start a step that has been interrupted more than once, or hold the run if that step causes the crashes."""
         step, most = job.step, self._services.settings.interruptions_max
         if job.limit is None and job.has_crashed_alone and job.interrupted >= most:
             # A retry of the run allows one more attempt.
@@ -451,7 +464,7 @@ class StepDispatcher:
             self._start(job)
         elif not job.is_stopped and not self._is_halted:
             job.reply = None
-            # A wait for another run takes no slot. It goes on across drives and retries, and begins only once.
+            # A wait for another run takes no slot. Its duration spans coordinators and retries, so it begins only once.
             if job.slots is not None or not (job.is_replayed or job.failed):
                 job.began_s = self._services.loop.time()
             job.task = self._services.begin_task(self._attempt(job))
@@ -491,7 +504,8 @@ class StepDispatcher:
     async def _follow(self, job: Job, work: ChildWait) -> tuple[bytes, bytes]:
         ends = self._services.ends
         if job.step not in self.children:
-            # Only a run that knows that its child has not ended may leave memory: the end wakes it at once.
+            # A run may be passivated only if it knows that its child has not ended. Otherwise the end would wake it at
+            # once.
             ending = await ends.ask(work.pid)
             if ending is not None:
                 return ending

@@ -60,7 +60,7 @@ class StepFunction(Generic[P, R]):
             return await self._invoke(None, *args, **kwargs)
         signature = self.signature
         bound = signature.bind(args, kwargs)
-        # What is run may change its arguments, and runs again where it fails: it gets fresh ones each time.
+        # An attempt may change its arguments, so each attempt decodes its own copy.
         kept = bound if signature.arguments_are_values else signature.encode(bound)
         begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept)
         # A function that workflow code has declared can also use its variables.
@@ -85,7 +85,7 @@ class StepFunction(Generic[P, R]):
         return begun
 
     async def _invoke(self, attempt: Attempt | None, /, *args: Any, **kwargs: Any) -> R:
-        """Calls the function, or its fake, with the dependencies that the caller has not passed.
+        """Call the step's function, or its fake, and inject the dependencies that the caller has not passed.
 
         ``attempt`` is ``None`` in a direct call, also in one that another step makes.
         """
@@ -116,7 +116,7 @@ def _is_plain(function: object) -> bool:
 
 
 def _without(function: Callable[..., Any], names: set[str]) -> Callable[..., Any]:
-    """Returns a stand-in that has the function's signature without these parameters."""
+    """Return a stand-in that has the function's signature without these parameters."""
     stand_in: Any = update_wrapper(lambda: None, function)
     signature = signature_of(function)
     kept = [parameter for name, parameter in signature.parameters.items() if name not in names]
@@ -144,7 +144,7 @@ def step(*, name: str = "", attempts: int | None = None, timeout_s: float | None
 def step(
     function: Any = None, /, *, name: str = "", attempts: int | None = None, timeout_s: float | None = None
 ) -> Any:
-    """Declares a function as a workflow step. Its result is recorded, and it runs **at least once**.
+    """Declare a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
     ::
 
@@ -178,7 +178,7 @@ def step(
 
 
 def step_key() -> str:
-    """Returns an idempotency key for the current step. It is the same in every attempt, on every node.
+    """Return an idempotency key for the current step. It is the same in every attempt, on every node.
 
     Pass it to the service that the step calls, so that retries take effect only once. The key follows from the run's id
     and the step's place in the run, so a run that a restore has lost gets the same keys when it is started again.
@@ -196,7 +196,7 @@ def step_key() -> str:
 
 
 def step_cancelled() -> bool:
-    """Returns whether the current attempt has been cancelled. A step that works in a thread polls this to stop early.
+    """Return whether the current attempt has been cancelled. A step that works in a thread polls this to stop early.
 
     An attempt is cancelled when its run is cancelled, terminated or held, when the workflow stops waiting for it, when
     its `timeout_s` expires, and when it outlasts the grace period of a stopping node. Whatever a `def` step returns or
@@ -207,7 +207,7 @@ def step_cancelled() -> bool:
 
 
 def publish(part: object, *, channel: str = "") -> None:
-    """Streams a chunk of output from a `@step` function, such as a token, a line or a progress figure.
+    """Stream a chunk of output from a `@step` function, such as a token, a line or a progress figure.
 
     Readers of `system.get(answer, "a-1").parts()` receive it at once. In a workflow function it is `Run.publish`.
     Outside of a workflow, this does nothing.
@@ -236,7 +236,7 @@ def publish(part: object, *, channel: str = "") -> None:
 
 
 def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
-    """The names that are visible where the function is defined, for annotations that are strings."""
+    """Return the local names that are visible where ``function`` is defined, to resolve its string annotations."""
     frame = inspect.currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__") == function.__module__ and frame.f_code.co_name != "<module>":

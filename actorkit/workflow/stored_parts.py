@@ -26,9 +26,9 @@ _codec: Final = entity_type_of(RunEntity).codec
 async def stored_page(
     journal: Journal, stream: str, channel: str, offset: int, version: int, cuts: Sequence[Cut]
 ) -> tuple[int, list[bytes]]:
-    """A page of a channel as of a version, from an offset on. ``cuts`` are those of the channel.
+    """Return a page of a channel's parts from ``offset`` on, as of the entity's ``version``, with its first offset.
 
-    Returns the parts with their offset, which is later if retention has removed parts.
+    That offset is later than the requested one if retention has removed parts. ``cuts`` are those of the channel.
     """
     span = _FIRST_SPAN_EVENTS
     while True:
@@ -56,14 +56,14 @@ async def stored_page(
 
 
 def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tuple[bytes, ...]:
-    """The parts of an event that no later rewind has dropped."""
+    """Return the parts of an event that no later rewind has dropped."""
     parts = event.channel_parts or event.parts
     cut = next((cut for cut in cuts if cut.at >= sequence), None)
     return parts if cut is None else parts[: max(cut.offset - event.first, 0)]
 
 
 async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, keep: int) -> tuple[Cut, ...]:
-    """The cuts that remove all parts that depend on more than ``keep`` outcomes of the current history."""
+    """Return the cuts that remove all parts that depend on more than the first ``keep`` outcomes of the history."""
     cuts: dict[str, Cut] = {}
     from_function, marked_until, outcome_count = Counter[str](), Counter[str](), 0
     names = PartsPublished.event_name, Progressed.event_name, Rewound.event_name
@@ -97,7 +97,7 @@ async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, k
 async def _events(
     journal: Journal, stream: str, after: int, until: int, *names: str
 ) -> AsyncGenerator[tuple[int, Any]]:
-    """Yields the events of these names between two sequences, each with its sequence."""
+    """Yield the events of these names between two sequences, each with its sequence."""
     while after < until:
         page = await journal.read_events(stream, after=after, limit=min(_PAGE_EVENTS, until - after))
         if not page.sequences:

@@ -1,4 +1,4 @@
-"""Texts about errors, in a form that every journal can store."""
+"""Describes errors in text that every journal can store."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _OWN_CODE: Final = str(Path(__file__).parent.parent / "_")[:-1]
 
 
 def storable(text: str) -> str:
-    """Shortens a text, and escapes NUL (PostgreSQL rejects it) and lone surrogates (UTF-8 has none)."""
+    """Shorten a text, and escape NUL (PostgreSQL rejects it) and lone surrogates (UTF-8 has none)."""
     escaped = text[:_TEXT_MAX_CHARS].encode(errors="backslashreplace").decode().replace("\0", "\\x00")
     return escaped[:_TEXT_MAX_CHARS]
 
 
 def error_text(error: BaseException) -> str:
-    """The type and the message of an error."""
+    """Return the class name and the message of an error, as storable text."""
     try:
         message = str(error)
     except Exception:  # noqa: BLE001 - the error's own __str__ may raise anything
@@ -28,7 +28,7 @@ def error_text(error: BaseException) -> str:
 
 
 def located_error_text(error: BaseException) -> str:
-    """The same with the innermost line outside of actorkit."""
+    """Return ``error_text(error)``, followed by the file and line of its innermost frame outside of actorkit."""
     frames = [frame for frame in extract_tb(error.__traceback__) if not frame.filename.startswith(_OWN_CODE)]
     where = f", at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
     return storable(error_text(error) + where)

@@ -26,7 +26,7 @@ _CHECK_LOOP_S: Final = 0.5
 
 
 class StepThreads:
-    """A bounded pool. It starts no thread before the first call."""
+    """A bounded thread pool for steps. It starts no thread before the first call."""
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -34,7 +34,7 @@ class StepThreads:
         self._calls: dict[asyncio.Future[Any], None] = {}
 
     async def run(self, function: Callable[[], T]) -> T:
-        """Calls ``function`` in a thread, with the caller's context variables.
+        """Call ``function`` in a thread, with the caller's context variables.
 
         A thread cannot be interrupted, so a cancellation takes effect when the function has returned. Otherwise a
         compensation or the next attempt could overtake it.
@@ -63,7 +63,7 @@ class StepThreads:
             del self._calls[call]
 
     async def drain(self, timeout_s: float) -> None:
-        """Waits for the running calls. After the timeout their callers are released, and the threads run on."""
+        """Wait for the running calls. After ``timeout_s`` their callers stop waiting, and the threads keep running."""
         if self._calls:
             _, running = await asyncio.wait(self._calls, timeout=timeout_s)
             if running:
@@ -72,7 +72,7 @@ class StepThreads:
                 call.cancel()
 
     def close(self) -> None:
-        """Lets the threads end. A later call starts a new pool."""
+        """Shut the pool down without waiting for its threads. A later call starts a new pool."""
         pool, self._pool = self._pool, None
         if pool is not None:
             pool.shutdown(wait=False, cancel_futures=True)
@@ -83,7 +83,7 @@ step_threads: Final[ContextVar[StepThreads]] = ContextVar("actorkit_step_threads
 
 
 async def in_thread(function: Callable[[], T]) -> T:
-    """Calls ``function`` in the pool of the current step's system, or else in the event loop's default pool."""
+    """Call ``function`` in the pool of the current step's system, or else in the event loop's default pool."""
     if isinstance(asyncio.get_running_loop(), BareLoop):
         return _call(function)
     threads = step_threads.get(None)
@@ -101,7 +101,7 @@ def _call(function: Callable[[], T]) -> T:
 
 
 def _on_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: object) -> None:
-    """Calls ``function`` on the loop and waits for it, so that a fast thread cannot flood the loop."""
+    """Call ``function`` on the event loop and wait for it, so that a fast thread cannot flood the loop."""
     done: Future[object] = Future()
 
     def call() -> None:

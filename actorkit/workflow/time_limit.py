@@ -10,11 +10,11 @@ from typing import Final
 __all__ = ["TimeLimit"]
 
 _CLEANUP_S: Final = 10.0
-"""An attempt that goes on for this long after its cancellation is cancelled again."""
+"""The interval at which an attempt that keeps running after its cancellation is cancelled again."""
 
 
 class TimeLimit:
-    """Calls ``cancel`` when the time is up. Unlike with ``asyncio.timeout``, the attempt cannot ignore that."""
+    """Cancels an attempt when its time is up. Unlike with ``asyncio.timeout``, the attempt cannot ignore that."""
 
     def __init__(self, timeout_s: float, opening_s: float, cancel: Callable[[], object]) -> None:
         self._timeout_s = timeout_s
@@ -22,14 +22,14 @@ class TimeLimit:
         self._cancel = cancel
         self._timer: asyncio.TimerHandle | None = None
         self.exceeded = ""
-        """Says which limit was exceeded, once one is."""
+        """The error message for the limit that was exceeded, or an empty string."""
 
     def start(self) -> None:
-        """Gives the attempt its whole time."""
+        """Start the timer with the attempt's full ``timeout_s``."""
         self._set(self._timeout_s, f"the attempt took longer than timeout_s={self._timeout_s:g}")
 
     def wait_for(self, dependency: str) -> None:
-        """Gives a dependency the time to open. ``start`` must follow."""
+        """Switch the timer to the time limit for opening a dependency. ``start`` must be called afterwards."""
         why = f"the dependency {dependency} did not open within {self._opening_s:g} s (WorkflowSettings.open_timeout_s)"
         self._set(self._opening_s, why)
 

@@ -24,7 +24,7 @@ from actorkit.workflow.stored_state import stored_state
 __all__ = ["Trimmer"]
 
 _RECORDS_AT_ONCE: Final = 100
-"""A removal is one transaction, which commands of other entities may wait for."""
+"""The most records in one removal. It is one transaction, which commands of other entities may wait for."""
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
@@ -38,7 +38,7 @@ class _Run(NamedTuple):
 
 
 class Trimmer:
-    """Serves one sweep, and remembers the states of the runs that it has looked at."""
+    """Plans the removals of one sweep, and caches the states of the runs that it has read."""
 
     def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
         self._store = store
@@ -48,37 +48,39 @@ class Trimmer:
         self._runs: dict[str, _Run | None] = {}
 
     async def has_live_keys(self, stream: str) -> bool:
-        """True if a caller or an open run may still repeat one of its commands to this run."""
+        """Return True if a caller or an open run may still repeat a keyed command to the run ``stream``."""
         for record in await self._store.recent_keys(stream, since_us=0, limit=_KEYS_MAX):
             if await self._is_needed(record, by_waiting_runs=True):
                 return True
         return False
 
     async def is_awaited(self, parents: Iterable[str], ended_us: int) -> bool:
-        """True if one of these runs may still ask for the result of a run that ended at this time."""
+        """Return True if one of ``parents`` may still ask for the result of a run that ended at ``ended_us``."""
         for parent in parents:
             if await self._open_run(parent, ended_us) is not None:
                 return True
         return False
 
     async def next_removal(
-        self, shard: int, epoch: int, stream: str, origin: int, *, keeps_deletion: bool = False
+        self, shard: int, epoch: int, stream: str, start: int, *, keeps_deletion: bool = False
     ) -> Removal | None:
-        """The next records to remove before an origin, or the whole stream if it ends with a deletion that may go.
+        """Plan the next removal of records before a stream start, or of a whole stream that ends with a removable
+        deletion.
 
-        The work is done after a removal that ``completes`` or is ``whole``. ``None``: the next record is still needed.
+        The work is done after a removal that ``completes`` or is ``whole``. Return ``None`` if the next record is still
+        needed.
         """
         events = await self._store.read_stream(stream, after=0, limit=_RECORDS_AT_ONCE + 1)
-        found = [event for event in events if event.sequence == origin]
-        found = found or await self._store.read_stream(stream, after=origin - 1, limit=1)
-        if not found or found[0].sequence != origin:
+        found = [event for event in events if event.sequence == start]
+        found = found or await self._store.read_stream(stream, after=start - 1, limit=1)
+        if not found or found[0].sequence != start:
             # The shard's previous owner has removed it meanwhile.
             return None
         if found[0].type not in STREAM_START_NAMES:
-            raise JournalCorrupt(f"Event {origin} of {stream} is listed as a deletion or checkpoint, but is neither.")
+            raise JournalCorrupt(f"Event {start} of {stream} is listed as a deletion or checkpoint, but is neither.")
         is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
         is_end = is_end and not keeps_deletion
-        events = [event for event in events if event.sequence <= origin]
+        events = [event for event in events if event.sequence <= start]
         needless = await self._count_needless(events)
         cut = _cut(events, needless)
         before = POSITION_MASK if is_end else events[cut].position
@@ -89,8 +91,8 @@ class Trimmer:
         # A recovery that reads several pages could take the first for the whole stream, so those go in two steps.
         is_small = len(events) == 1 or sum(len(event.payload) for event in events) <= _SMALL_BYTES
         if is_end and has_all and is_small and needless == len(events):
-            return Removal(shard, epoch, stream, events[-1].position, gaps_of(events + free), origin, whole=True)
-        completes = has_all and not is_end and events[cut].sequence == origin
+            return Removal(shard, epoch, stream, events[-1].position, gaps_of(events + free), start, whole=True)
+        completes = has_all and not is_end and events[cut].sequence == start
         if not (cut or free or completes):
             return None
         first_kept = events[cut]
@@ -98,9 +100,10 @@ class Trimmer:
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
 
     async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
-        """The next expired outcomes of a stream that is deleted or has no events. The latter goes with its last ones.
+        """Plan the removal of the next expired outcomes of a stream that is deleted or has no events.
 
-        They go oldest first, because an activation learns from the newest that there may be keys in the archive.
+        A stream without events is removed with its last outcomes. Outcomes go oldest first, because an activation
+        learns from the newest that there may be keys in the archive.
         """
         outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
         free: list[Recorded] = []
@@ -114,7 +117,10 @@ class Trimmer:
         return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
 
     async def _has_expired(self, record: Recorded) -> bool:
-        """A rewind may repeat a step of a finished run, so a step's outcome stays as long as that run's history."""
+        """Return True if no retry can look for this stored outcome any more.
+
+        A rewind may repeat a step of a finished run, so a step's outcome stays as long as that run's history.
+        """
         if record.time_us >= self._keys_since_us:
             return False
         cause = decode_metadata(record.metadata).causation
@@ -129,7 +135,11 @@ class Trimmer:
         return len(events)
 
     async def _is_needed(self, record: Recorded, *, by_waiting_runs: bool = False) -> bool:
-        """A waiting run has stored the outcomes of all its steps, so it repeats none, but it may await a result."""
+        """Return True if a caller or an open run may still repeat the keyed command that wrote ``record``.
+
+        A waiting run has stored the outcomes of all its steps, so it repeats none. It may still await a result, which
+        counts if ``by_waiting_runs`` is set.
+        """
         if record.key is None:
             return False
         metadata = decode_metadata(record.metadata)
@@ -144,7 +154,7 @@ class Trimmer:
         return None if run is None or run.is_over else run
 
     async def _run(self, stream: str, time_us: int) -> _Run | None:
-        """The run, if it exists and has not begun anew since that time."""
+        """Return the state of a run, or ``None`` if it does not exist or has restarted since ``time_us``."""
         if stream in self._runs:
             run = self._runs[stream]
         else:
@@ -157,7 +167,7 @@ class Trimmer:
 
 
 def _cut(events: Sequence[Recorded], needless: int) -> int:
-    """The number of events to remove. The rest starts at an origin, unless a history is too long for one removal."""
+    """Return how many events to remove. The rest begins at a stream start, unless one removal cannot reach that far."""
     most = min(needless, len(events) - 1)
-    at_origin = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)
-    return at_origin or (most if most == len(events) - 1 else 0)
+    at_start = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)
+    return at_start or (most if most == len(events) - 1 else 0)

@@ -1,4 +1,4 @@
-"""Versions: decides which version of its workflow a new run gets.
+"""Decides which version of its workflow a new run gets.
 
 A run may move to any node that owns shards, and a node cannot execute a version above that of its code. So each node
 shares the versions of its workflows, and a new run gets the lowest. The new code applies once the last old node leaves.
@@ -38,9 +38,12 @@ class Versions:
         self._share()
 
     def of_new_run(self, workflow: str, own: int, asked: int) -> int:
-        """The version of a run that begins now. ``own`` is that of this node's code, and ``asked`` the caller's."""
+        """Return the version for a new run.
+
+        ``own`` is the version of this node's code, and ``asked`` is the caller's.
+        """
         if self._own.get(workflow) != own:
-            # It was declared after the start.
+            # The workflow was declared after the node had started.
             self._own[workflow] = own
             self._share()
         others = (_decoded(fact).get(workflow) for fact in self._cluster.facts_of_owners(_FACT))
@@ -54,7 +57,7 @@ class Versions:
         return version
 
     def has_old_owners(self) -> bool:
-        """True if a node of 0.2.0 or earlier takes shards. Those share no versions."""
+        """Return True if a node of 0.2.0 or earlier owns shards. Such nodes are recognized by sharing no versions."""
         cluster = self._cluster
         others = (member for member in cluster.members if member.node != cluster.myself.node)
         owners = sum(member.owns and member.status is not Status.LEAVING for member in others)

@@ -1,4 +1,4 @@
-"""Steps as data: the work that a workflow function asks for, and what has come of it."""
+"""Steps as data: the kinds of work that a workflow function can request, and the state of a requested step."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
 
     signal: str
     about: bytes
-    """A digest of what the signal has to be about; empty: anything."""
+    """The digest that the signal's ``about`` must have, or empty to accept any."""
     shown: str = ""
-    """That value for people."""
+    """A readable form of the ``about`` value, for the run's status."""
 
 
 class FunctionCall(msgspec.Struct, frozen=True):
@@ -59,7 +59,7 @@ class FunctionCall(msgspec.Struct, frozen=True):
 
 
 def check_limits(name: str, attempts: int | None, timeout_s: float | None) -> None:
-    """Raises ``DeclarationError`` if a limit of the step ``name`` makes no sense, as NaN does."""
+    """Raise ``DeclarationError`` unless ``attempts`` and ``timeout_s`` of a step are each positive or ``None``."""
     try:
         if (attempts is None or attempts >= 1) and (timeout_s is None or timeout_s > 0):
             return
@@ -91,7 +91,7 @@ Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | PartForwarding | Wait
 
 
 class Step(Generic[T]):
-    """Something that the workflow function waits for, or has stopped waiting for."""
+    """One piece of work that the workflow function has requested, and awaits or has abandoned."""
 
     __slots__ = (
         "asked_at",
@@ -131,35 +131,38 @@ class Step(Generic[T]):
         self.number = number
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
-        """Gives the digests that the arguments had under earlier defaults. A command's signature does that itself."""
+        """Returns the digests that the arguments had under earlier defaults. For a command, its signature does that."""
         self.request: Request | None = None
-        """What a closure or an agent's operation asks, beyond ``digest``."""
+        """The digests of the undeclared inputs of a closure or of an agent's operation."""
         self.work = work
         self.reply = reply
-        """The encoding of its reply."""
+        """The encoding of the step's result."""
         self.future = future
-        """The future that the body awaits; cancelled where it does not wait any more."""
+        """The future that the workflow function awaits. It is cancelled when the function abandons the step."""
         self.depends_on = depends_on
         """The number of outcomes that have to be stored before the step begins."""
         self.asked_at = 0
-        """The number of outcomes before the function asked for it."""
+        """The number of outcomes that had been delivered when the workflow function requested the step."""
         self.committed = False
         """True if the step begins only once the run's commit is stored."""
         self.is_needed = False
-        """True if the step goes on when the function abandons it, because a cleanup needs its outcome."""
+        """True if the step keeps running when it is abandoned, because a cleanup needs its outcome."""
         self.is_idempotent = False
         """True for a command that is safe to repeat, and is sent without a key."""
         self.scopes = scopes.get()
         self.compensates = compensating.get()
         self.in_handler = False
-        """True if the function asked for it in an ``except`` or ``finally`` block that an error had reached."""
+        """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.suspect: object = None
-        """Set if that error may be a defect on its way out: a key for the place in the code."""
+        """A key for the place in the code, if the error being handled may be a bug.
+
+        ``defects`` then checks the step.
+        """
         self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
         self.value: T | None = None
         self.outcome_future: asyncio.Future[None] | None = None
-        """A future for awaiting an outcome that the body itself does not wait for."""
+        """The future behind ``wait_for_outcome``, which also completes if the step was abandoned."""
 
     @property
     def key(self) -> str:
@@ -167,17 +170,19 @@ class Step(Generic[T]):
 
     @property
     def label(self) -> str:
-        """The same for all runs that are at this step."""
+        """The step's name without the id of an entity, so that it is the same for all runs at this step."""
         work = self.work
         return f"{work.pid.type}.{work.handler.name}" if isinstance(work, Call) else self.name
 
     @property
     def is_abandoned(self) -> bool:
-        """True if the function has stopped waiting for it: after a timeout, a lost race or a cancellation."""
+        """True if the workflow function has stopped waiting for the step, after a timeout, a lost race or a
+        cancellation.
+        """
         return self.future.cancelled()
 
     def has_digest(self, stored: bytes) -> bool:
-        """True if a stored digest is that of this step's arguments."""
+        """Return True if a stored digest is that of this step's arguments."""
         if stored == self.digest:
             return True
         if isinstance(work := self.work, Call):
@@ -185,7 +190,7 @@ class Step(Generic[T]):
         return self.earlier_digests is not None and stored in self.earlier_digests()
 
     async def wait_for_outcome(self) -> StepOutcome:
-        """Waits for the outcome of a step that may have been abandoned."""
+        """Wait for the outcome of a step that may have been abandoned."""
         if self.outcome is None:
             self.outcome_future = self.outcome_future or self.future.get_loop().create_future()
             await self.outcome_future
@@ -207,7 +212,7 @@ class Step(Generic[T]):
         )
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
-        """True if the step has the same outcome however often it is started."""
+        """Return True if starting the step again would give the same outcome."""
         if not self.is_command:
             return False
         return not outcome.rejection or decode_rejection(outcome.rejection).remembered
