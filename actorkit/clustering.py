@@ -102,7 +102,7 @@ class Clustering:
     async def leave(self) -> None:
         """Hand off all shards, and wait for a limited time until other nodes own them."""
         self.cluster.leave()
-        await self._region.leases.handed_over()
+        await self._region.leases.wait_until_handed_off()
 
     async def stop(self) -> None:
         """Hand off the shards, finish the calls in progress, and end the node's membership."""
