@@ -1,4 +1,4 @@
-"""Parts that the commands share: a journal that is opened for one of them, and tables."""
+"""Helpers that the commands share: opening a journal, printing tables and showing progress."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 _ESTIMATED_BY_S = 600.0
-"""The time that is left is estimated by the speed since then: that of some seconds says little on a busy machine."""
+"""The period over which the speed is averaged to estimate the remaining time. A few seconds would be erratic."""
 
 journal_option = click.option(
     "--journal",
@@ -56,12 +56,12 @@ class _TextTable(Table):
 
 
 def table_of(*columns: str) -> Table:
-    """Makes a table for users' text. It escapes control characters, and wraps long cells so that ids can be copied."""
+    """Make a table for users' text. It escapes control characters, and wraps long cells so that ids can be copied."""
     return _TextTable(*(Column(name, overflow="fold") for name in columns))
 
 
 def tables_console() -> Console:
-    """Prints cells verbatim. Ids and reasons may have [brackets] and :colons:, which rich treats as markup."""
+    """Return a console that prints cells verbatim. Rich would take [brackets] and :colons: for markup."""
     return Console(markup=False, emoji=False)
 
 
@@ -70,12 +70,12 @@ def print_table(table: Table) -> None:
 
 
 def shown_time(time_us: int) -> str:
-    """Formats microseconds since 1970 UTC; empty for 0."""
+    """Format microseconds since 1970 UTC as a date and time, and 0 as an empty string."""
     return f"{datetime.fromtimestamp(time_us / 1e6, UTC):%Y-%m-%d %H:%M:%S}Z" if time_us else ""
 
 
 def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
-    """Opens an existing journal. Exits with a one-line error if that fails."""
+    """Open an existing journal, and run ``work`` with it. Exit with a one-line error if it cannot be opened."""
 
     async def open_and_work(store: KeptStore) -> None:
         await store.find()
@@ -87,14 +87,14 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
 
 
 async def migrate_sqlite(store: object) -> None:
-    """Migrates an older SQLite journal with progress bars. Opening it would do the same without them."""
+    """Migrate an older SQLite journal with progress bars. Opening it would migrate it without them."""
     if (local := parts_of(store).local_file) is not None:
         with progress_shown() as progress:
             await local.upgrade(progress)
 
 
 def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
-    """Runs ``work`` with a store that is not open yet."""
+    """Run ``work`` with a store that is not open yet."""
 
     async def run() -> None:
         store = store_of(url)
@@ -121,8 +121,9 @@ def store_of(url: str) -> KeptStore:
 
 @contextmanager
 def progress_shown() -> Generator[Callable[[str, int, int], None]]:
-    """Shows bars on stderr: ``progress(what, done, total)``. Nothing is shown before the first call, so that an early
-    error stands alone.
+    """Yield a function ``progress(stage, done, total)`` that draws bars on stderr.
+
+    Nothing is shown before the first call, so that an early error stands alone.
     """
     columns = *Progress.get_default_columns(), MofNCompleteColumn()
     bar = Progress(*columns, console=Console(stderr=True), speed_estimate_period=_ESTIMATED_BY_S)

@@ -51,7 +51,7 @@ def require(url: str, standby: bool | None) -> None:
 
 
 async def check_standby(store: Store) -> None:
-    """Reports a standby requirement, if any. Raises ``ClickException`` while it stops commands."""
+    """Report a standby requirement, if any. Raises ``ClickException`` while it stops commands."""
     standby = parts_of(store).standby
     if standby is None or standby.read_only:
         return
@@ -141,7 +141,7 @@ def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable
 
 
 def _exported(record: Recorded) -> dict[str, Any]:
-    """Uses the field names of ``actorkit history --json``. Bytes appear as base64."""
+    """Use the field names of ``actorkit history --json``. Bytes appear as base64."""
     # Release 0.1.1 stores a forwarded reminder without metadata.
     metadata = decode_metadata(record.metadata) if record.metadata else Metadata("", "")
     return {
@@ -163,7 +163,7 @@ def _exported(record: Recorded) -> dict[str, Any]:
 
 
 def _fields_of(record: Recorded) -> Any:
-    """Returns ``None`` for a record without an event, and for an event that only its class can decode."""
+    """Return ``None`` for a record without an event, and for an event that only its class can decode."""
     try:
         return plain(msgspec.msgpack.decode(record.payload))
     except (*UNDECODABLE, TypeError):

@@ -121,7 +121,7 @@ def move_archive(url: str, to: str) -> None:
 
 
 async def check_archive(store: Store) -> None:
-    """The part of ``journal check`` that reads from the archive."""
+    """Check that the archive can be read, for ``journal check``."""
     if (location := await archiving.check_archive(store)) is not None:
         click.echo(f"The archive at {printable(location)} is readable.")
 

@@ -17,8 +17,9 @@ import msgspec
 from actorkit.diff.messages import Fold, Folded, Replay
 from actorkit.diff.revision import Revision
 from actorkit.errors import ConfigurationError
-from actorkit.journal.browsing import RunSearch, browser_of
+from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.records import RunSearch
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover

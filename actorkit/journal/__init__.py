@@ -1,5 +1,35 @@
-"""The journal: the durable log of events, with snapshots, pending messages, runs and cluster members beside it.
+"""The journal: the durable log of events, with snapshots, the outbox, workflow runs and cluster members beside it.
 
-Start with ``protocols``, which defines what every store must do, and ``writer``, the group commit in front of it.
-The stores are ``memory``, ``sqlite`` and ``postgres``; ``urls`` chooses one.
+Start with ``protocols``, which explains the model and lists what a store must do. Then read ``parts``, and ``memory``,
+the shortest store.
+
+The interface:
+
+- ``records``: the data that passes between the runtime and a store.
+- ``parts``: one protocol for each subject, and ``parts_of``, the only place that finds out which parts a store has.
+- ``protocols``: the released flat protocols, which combine the parts.
+- ``settings``: the limits and timeouts. ``urls``: creates the store that a URL names.
+- ``writer``: the group commit through which a node appends.
+
+The stores:
+
+- ``memory``: the flat reference implementation.
+- ``sqlite``, ``postgres``: the SQL engines, with one class for each part. ``store`` has their flat methods.
+- ``archive``: moves old records to files or S3, and reads them back for both engines.
+
+Code that the stores share:
+
+- ``checks``: the limits on appends. ``positions``: packs a shard and a position into one column.
+- ``remembered``: an appender's cache between batches.
+- ``features``: the marks that keep earlier releases away from data that they would misread.
+
+Logic on top of a store's parts:
+
+- ``removal``: stream starts and gaps. ``packed_gaps``: packs gaps into bitmaps. ``removed_ids``: counts removed runs.
+- ``listing``: lists streams with or without the deleted ones. ``browsing``: searches for the console.
+- ``identity``: tells journals apart. ``standby``: watches the standby requirement.
+
+The work behind the ``actorkit journal`` commands:
+
+- ``copying`` (copy), ``comparing`` (lag, diff), ``survey`` (verify) and ``usage`` (stats).
 """

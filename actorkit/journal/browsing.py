@@ -1,7 +1,7 @@
-"""Searches and counts for operators: what the console and the command line read beyond the ``Store`` protocol.
+"""Searches and counts for the console and the command line, on any store.
 
-Some of these read a whole index, so an engine keeps them away from the connections that serve commands. A store that
-has no ``browser()`` of its own gets ``PagingBrowser``, which needs only the ``Store`` protocol.
+Some of these read a whole index, so an engine's ``Browser`` keeps them away from the connections that serve commands. A
+store without that part gets ``PagingBrowser``, which needs only the ``Store`` protocol.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
 from actorkit.journal.records import Backlog, PendingRow, RunSearch, StreamRow
 
-__all__ = ["Backlog", "Browser", "PagingBrowser", "PendingRow", "RunSearch", "StreamRow", "browser_of", "last_sequence"]
+__all__ = ["PagingBrowser", "browser_of", "last_sequence"]
 
 _PAGE: Final = 1_000
 _DUE_MAX: Final = 100_000
 
 
 def browser_of(store: Store) -> Browser:
-    """The store's own browser, or else one that pages through it."""
+    """Return the store's own browser, or else one that pages through the store."""
     own = parts_of(store).browser
     return PagingBrowser(store) if own is None else own
 
 
 async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX) -> int:
-    """The sequence of a stream's last event that is not later than ``until_us``, or 0. Reads O(log n) events."""
+    """Return the sequence of a stream's last event not later than ``until_us``, or 0. Reads O(log n) events."""
     # The newest event is always in the database.
     events = parts_of(store).recent if until_us == INT64_MAX else store
 

@@ -1,4 +1,4 @@
-"""Checks of appends, and the size of an append: the same rules for all backends."""
+"""The limits on appends and reads, and small rules that all engines share. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ __all__ = [
 ]
 
 NUMBER_BITS: Final = 12
-"""A message's number is ``position << 12 | index``."""
+"""The number of bits for a message's index in its append. A message's number is ``position << 12 | index``."""
 LANE_MAX_CALLS: Final = 64
-"""The most messages of a lane that travel together."""
+"""The maximum number of a channel's messages in one delivery."""
 LANE_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
-"""The most payload that ``read_starts`` gives."""
+"""The maximum total size of the payloads that one ``read_starts`` returns."""
 SHARDS_DEFAULT: Final = 256
 INT64_MAX: Final = (1 << 63) - 1
 _SHARDS_MAX = 1 << 16
@@ -40,7 +40,7 @@ _RUN_WHY_MAX_CHARS = 4096
 
 
 def check_finished(place: str, generation: int, copy_of: int) -> None:
-    """Raises ``ConfigurationError`` for a copy that is not finished, unless ``copy_of`` is its mark."""
+    """Raise ``ConfigurationError`` if the journal is an unfinished copy, unless ``copy_of`` is that copy's mark."""
     if generation < 0 and generation != copy_of:
         raise ConfigurationError(
             f"{place} is an unfinished copy of another journal. Run the same `actorkit journal copy` again to finish "
@@ -49,12 +49,12 @@ def check_finished(place: str, generation: int, copy_of: int) -> None:
 
 
 def leaves_record(append: Append) -> bool:
-    """True if the append takes a position in its shard's log."""
+    """Return whether the append takes a position in its shard's log."""
     return bool(append.events or append.sends) or append.outcome is not None
 
 
 def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
-    """The first messages of a lane that travel together."""
+    """Return as many of a channel's first messages as one delivery may hold."""
     taken: list[tuple[int, bytes]] = []
     size = 0
     for call in calls:
@@ -66,9 +66,9 @@ def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], 
 
 
 def note_run(rows: dict[str, Row], append: Append) -> None:
-    """Adds the row of the table of runs that the append's note makes to those of its batch, by stream.
+    """Apply an append to ``rows``, the rows that its batch writes to the table of runs, by stream.
 
-    That is stream, type, phase, step, begun_us, changed_us, tries, why, and the shard if it is active.
+    A row has stream, type, phase, step, begun_us, changed_us, tries, why, and the shard if the run is active.
     """
     run, stream, time_us = append.run, append.stream, append.time_us
     if append.origin is not None and append.origin.deletes:
@@ -83,13 +83,13 @@ def note_run(rows: dict[str, Row], append: Append) -> None:
 
 
 def runs_after(step: str | None, after: tuple[str, int, str] | None) -> tuple[str, int, str]:
-    """The place after which ``read_runs`` begins."""
+    """Return the step, start time and stream after which a page of ``read_runs`` begins."""
     first = step or "", -INT64_MAX, ""
     return first if after is None else max(first, after)
 
 
 def shards_of_new(wanted: int | None) -> int:
-    """Returns the number of shards for a new journal. Raises ``ConfigurationError``."""
+    """Return the number of shards for a new journal. Raises ``ConfigurationError``."""
     if wanted is None:
         return SHARDS_DEFAULT
     if not 1 <= wanted <= _SHARDS_MAX:
@@ -98,14 +98,17 @@ def shards_of_new(wanted: int | None) -> int:
 
 
 def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, strict: bool) -> dict[int, str]:
-    """Returns the reason for each append that can never be stored, by its index. ``strict``: checks everything."""
+    """Return the reason for each append that can never be stored, by its index in the batch.
+
+    ``strict`` adds the slow check for text and numbers that an engine cannot represent.
+    """
     refused: dict[int, str] = {}
     for n, append in enumerate(batch):
         size_bytes, why = len(append.metadata) + len(append.outcome or b""), None
         for event in append.events:
             size_bytes += len(event.payload)
         if append.sends or append.reminders or append.lanes or append.settles or append.run:
-            why = _owing_refusal(append, payload_max_bytes)
+            why = _outbox_or_run_problem(append, payload_max_bytes)
         elif not append.events and append.outcome is None:
             why = "there is nothing to store: the append has no event, outcome, message, reminder or run"
         if size_bytes > payload_max_bytes:
@@ -127,8 +130,8 @@ def _too_large(append: Append, payload_max_bytes: int) -> str | None:
     return None
 
 
-def _owing_refusal(append: Append, payload_max_bytes: int) -> str | None:
-    """Says what is wrong with messages, reminders, settlement or run: most appends have none of these."""
+def _outbox_or_run_problem(append: Append, payload_max_bytes: int) -> str | None:
+    """Return why the append's messages, reminders, settlement or run row cannot be stored, or ``None``."""
     sends, settles, run = append.sends, append.settles, append.run
     if append.key is not None and not leaves_record(append):
         return "a key needs a record: give an outcome with it"
@@ -161,10 +164,10 @@ def _owing_refusal(append: Append, payload_max_bytes: int) -> str | None:
 
 
 def _unstorable(append: Append) -> str | None:
-    """Says why an engine cannot represent this append, or ``None`` if it can.
+    """Return why an engine cannot represent this append, or ``None`` if it can.
 
-    Engines store text as UTF-8 and numbers in 64 bits. Violations are so rare that the hot path does not look for
-    them: a backend asks for this when a batch turned out not to be representable, to find out which append it was.
+    Engines store text as UTF-8 and numbers in 64 bits. Violations are so rare that the hot path does not look for them.
+    An engine runs this check only after a batch has failed, to find the append that is at fault.
     """
     texts = [append.stream, append.key or ""]
     numbers = [append.time_us, append.expected, append.epoch]

@@ -26,17 +26,17 @@ _RECORDS_AT_ONCE: Final = 256
 
 
 class Lag(msgspec.Struct, frozen=True):
-    """The records that the primary had when the comparison began, and that the replica lacked just after."""
+    """How far a replica is behind: the records that the primary had, and that the replica lacked just afterwards."""
 
     records: int
     shards: int
-    """The number of shards that have such records."""
+    """The number of shards in which the replica lacks records."""
     oldest_us: int
-    """The time of the oldest such record, in microseconds since 1970 UTC; 0 if there is none."""
+    """The time of the oldest missing record, in microseconds since 1970 UTC; 0 if there is none."""
 
 
 async def lag_of(primary: Store, replica: Store) -> Lag:
-    """Raises ``ConfigurationError`` unless the replica's logs are a prefix of the primary's."""
+    """Measure a replica's lag. Raises ``ConfigurationError`` unless its logs are a prefix of the primary's."""
     _check_same_journal(primary, replica)
     wanted, replicated = await _heads(primary), await _heads(replica)
     # The primary is read again, because it may have grown and the replica with it.
@@ -58,10 +58,10 @@ async def lag_of(primary: Store, replica: Store) -> Lag:
 async def lost_records(
     old: Store, new: Store, not_compared: Callable[[int], None] = lambda _: None
 ) -> AsyncIterator[Recorded]:
-    """Yields the records that ``old`` has and ``new`` lacks, by shard and position. ``new`` may be in use.
+    """Yield the records that ``old`` has and ``new`` lacks, by shard and position. ``new`` may be in use.
 
-    ``not_compared`` gets numbers of records that retention has removed from ``new``, and that no later record vouches
-    for. Raises ``ConfigurationError`` if the two are different journals.
+    ``not_compared`` is called with the number of records that could not be compared, because retention has removed them
+    from ``new`` and no later record is equal in both. Raises ``ConfigurationError`` if the two are different journals.
     """
     _check_same_journal(old, new)
     heads, new_heads = await _heads(old), await _heads(new)
@@ -84,7 +84,7 @@ class _Tails:
         self._workflows: set[str] | None = None
 
     async def check(self, shard: int, end: int) -> tuple[int, int]:
-        """Returns the last position that nothing contradicts, and how many records of ``old`` before it lack proof."""
+        """Return the last position where the logs may agree, and the number of uncompared records before it."""
         common, count, position = end, 0, end
         while position > 0:
             ranges = {shard: (after := max(position - _RECORDS_AT_ONCE, 0), position)}
@@ -106,7 +106,7 @@ class _Tails:
         return common, count
 
     async def _is_permanent(self, record: Recorded) -> bool:
-        """True for an event that retention cannot have removed: one of an entity that has not been deleted since."""
+        """Return whether retention cannot have removed this event, because its entity has not been deleted since."""
         if self._workflows is None:
             self._workflows = {type for type, _ in await self._old.count_runs()}
         type = record.stream.partition("/")[0]
@@ -128,7 +128,7 @@ async def _heads(store: Store) -> dict[int, int]:
 
 
 async def _last_common(one: Store, other: Store, ends: Mapping[int, int]) -> dict[int, int]:
-    """Finds each shard's last position, up to ``ends``, at which both logs agree. Searches all shards together."""
+    """Find each shard's last position, up to ``ends``, at which both logs agree. Searches all shards together."""
     high = {shard: ends[shard] for shard in await _differing(one, other, ends)}
     low = {shard: 0 if shard in high else end for shard, end in ends.items()}
     while middles := {shard: (low[shard] + end) // 2 for shard, end in high.items() if end - low[shard] > 1}:
@@ -139,7 +139,7 @@ async def _last_common(one: Store, other: Store, ends: Mapping[int, int]) -> dic
 
 
 async def _differing(one: Store, other: Store, positions: Mapping[int, int]) -> set[int]:
-    """Returns the shards in which the two stores have different records at the given position."""
+    """Return the shards in which the two stores have different records at the given position."""
     ones, others = await _at(one, positions), await _at(other, positions)
     return {shard for shard, found in ones.items() if not _agree(found, others[shard])}
 
@@ -149,7 +149,7 @@ def _agree(one: Recorded | Gap, other: Recorded | Gap) -> bool:
 
 
 async def _at(store: Store, positions: Mapping[int, int]) -> dict[int, Recorded | Gap]:
-    """Reads the record or the gap at each shard's position. Position 0 has neither."""
+    """Read the record or the gap at each shard's position. Position 0 has neither."""
     ranges = [(shard, (position - 1, position)) for shard, position in positions.items() if position]
     found: dict[int, Recorded | Gap] = {}
     for start in range(0, len(ranges), _RECORDS_AT_ONCE):
@@ -159,7 +159,7 @@ async def _at(store: Store, positions: Mapping[int, int]) -> dict[int, Recorded 
 
 
 async def _read(store: Store, ranges: Mapping[int, tuple[int, int]]) -> tuple[list[Recorded], Gaps]:
-    """Reads the records of these ranges, and the gaps if any records are missing."""
+    """Read the records of these ranges, and the gaps if any records are missing."""
     records = await store.read_logs(ranges)
     if len(records) == sum(until - after for after, until in ranges.values()):
         return records, Gaps()

@@ -1,9 +1,11 @@
-"""Copying a journal into another one, whatever engines they are.
+"""Copies a journal into another one, of the same or of another engine.
 
-Logs grow only at the end. So they are copied shard by shard, and a run that was ended is gone on with where it was;
-also while nodes run, so that little is left for when they have stopped. What is owed, and the little else that there
-is, is copied then. In the end each row is read again on both sides and compared. Until then nobody else can open the
-copy: where journals have their generation, it has a negative number, by which it is known what it is a copy of.
+Logs grow only at the end. So they are copied shard by shard, an interrupted copy resumes where it stopped, and most
+records can be copied while nodes run. The outbox and the other small tables are copied once the nodes have stopped.
+Finally every row is read again on both sides and compared.
+
+Until then no other program can open the copy, because its generation is a negative number. That number, the copy's
+*mark*, also identifies the source.
 """
 
 from __future__ import annotations
@@ -17,15 +19,15 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.identity import identity_of
-from actorkit.journal.parts import parts_of
+from actorkit.journal.parts import Maintenance, parts_of
 from actorkit.journal.positions import POSITION_MASK
-from actorkit.journal.protocols import KeptStore, Row, ShardStatus
+from actorkit.journal.protocols import Row, ShardStatus, Store
 from actorkit.journal.removed_ids import removal_counts
 
 __all__ = ["copy_journal"]
 
 _Read: TypeAlias = Callable[[Row, int], Awaitable[Sequence[Row]]]
-"""Reads so many rows after a key."""
+"""A function that reads rows. It takes the key after which to start, and the maximum number of rows."""
 
 _TABLES: Final[dict[str, Row]] = {
     "message": (b"", b"", 0),
@@ -35,12 +37,12 @@ _TABLES: Final[dict[str, Row]] = {
     "form": (b"", b"", 0, b""),
     "release": (0,),
 }
-"""All but the logs and what is made anew, each with a key before all that it has."""
+"""The tables that every copy includes besides the logs, each with a key that sorts before all of its rows."""
 _ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
 _GAPS: Final[dict[str, Row]] = {"gap": (0,)}
-"""These two are copied only from a journal that has used deletion or retention. Others may lack the tables."""
+"""``origin`` and ``gap`` are copied only from a journal that has used deletion or retention. Others may lack them."""
 _REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
-"""A PostgreSQL journal that has not been upgraded lacks this table."""
+"""``removed_id`` is copied only if the source has it. A PostgreSQL journal that has not been upgraded does not."""
 _HEARTBEAT_WITHIN_S: Final = 3.0
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
@@ -48,13 +50,23 @@ _PAGE_BYTES: Final = 4 << 20
 
 
 async def copy_journal(
-    source: KeptStore, target: KeptStore, *, in_use: bool, progress: Callable[[str, int, int], None]
+    source: Store, target: Store, *, in_use: bool, progress: Callable[[str, int, int], None]
 ) -> bool:
-    """Copies what ``source`` has, which is open, into ``target``, which is not.
+    """Copy the open journal ``source`` into ``target``, which this function opens.
 
-    False: nodes use it, so that only the logs were copied, which ``in_use`` allows. ``progress`` hears what is done,
-    how much of it, and of how much. Raises ``ConfigurationError`` for a journal in use, and for a target with something
-    else; ``JournalUnavailable`` where the source has changed meanwhile; ``JournalCorrupt`` where the copy differs.
+    Args:
+        source: The journal to copy.
+        target: An empty journal, or an unfinished copy of ``source``.
+        in_use: Allow nodes to be running on ``source``. Only the logs are copied then.
+        progress: Called with the current stage, the amount done and the total.
+
+    Returns:
+        True if the copy is complete, false if nodes were running.
+
+    Raises:
+        ConfigurationError: Nodes are running without ``in_use``, the inbox has commands, or the target is not empty.
+        JournalUnavailable: The source changed during the copy.
+        JournalCorrupt: The copy differs from the source.
     """
     users = await _live_members(source)
     if users and not in_use:
@@ -78,14 +90,14 @@ async def copy_journal(
     done, total = sum(copied.values()), sum(shard.head for shard in shards)
     for shard in shards:
         async for _, rows in _pages(_log(source, shard.shard, shard.head), (shard.shard, copied[shard.shard]), 2):
-            await target.add_rows("record", rows)
+            await _maintenance(target).add_rows("record", rows)
             done += len(rows)
             progress("copied", done, total)
     if done < total:  # Removed records leave positions that have no row.
         progress("copied", total, total)
     if users:
         return False
-    await target.clear_rows()
+    await _maintenance(target).clear_rows()
     await _copy_tables(source, target, tables)
     await _compare(source, target, shards, tables | gaps, progress)
     if _written(await source.status()) != _written(shards):
@@ -97,14 +109,16 @@ async def copy_journal(
             "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
             "node process them, and run the copy again."
         )
-    await target.add_rows("head", [(shard.shard, shard.head) for shard in shards])
-    await target.add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
-    await target.add_rows("meta", [(b"identity", identity_of(source)), (b"generation", source.generation + 1)])
+    await _maintenance(target).add_rows("head", [(shard.shard, shard.head) for shard in shards])
+    await _maintenance(target).add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
+    await _maintenance(target).add_rows(
+        "meta", [(b"identity", identity_of(source)), (b"generation", source.generation + 1)]
+    )
     return True
 
 
-async def _live_members(store: KeptStore) -> list[str]:
-    """Returns the members that still announce themselves: one that was killed is listed until others notice."""
+async def _live_members(store: Store) -> list[str]:
+    """Return the members that still send heartbeats. A killed member stays listed until another one removes it."""
     members = parts_of(store).members
     before = {member.member: member.beats for member in await members.list_members()}
     if before:
@@ -112,27 +126,27 @@ async def _live_members(store: KeptStore) -> list[str]:
     return [each.member for each in await members.list_members() if each.beats != before.get(each.member)]
 
 
-async def _begin(source: KeptStore, target: KeptStore) -> None:
-    """Opens the target, and marks it as a copy of this source."""
+async def _begin(source: Store, target: Store) -> None:
+    """Open the target, and mark it as a copy of this source."""
     mark = -1 - int.from_bytes(blake2b(source.secret, digest_size=7).digest(), "big")
-    await target.open(source.shards, copy_of=mark)
+    await _maintenance(target).open(source.shards, copy_of=mark)
     if target.generation > 0:
         if any(shard.epoch for shard in await target.status()):
             raise ConfigurationError(
                 "The target already holds another journal, or a finished copy of this one. Choose an empty target."
             )
-        await target.add_rows("meta", [(b"generation", mark)])
+        await _maintenance(target).add_rows("meta", [(b"generation", mark)])
 
 
-async def _copy_tables(source: KeptStore, target: KeptStore, tables: Mapping[str, Row]) -> None:
+async def _copy_tables(source: Store, target: Store, tables: Mapping[str, Row]) -> None:
     for table, first in tables.items():
         async for _, rows in _pages(_table(source, table), first, len(first)):
-            await target.add_rows(table, rows)
+            await _maintenance(target).add_rows(table, rows)
 
 
 async def _compare(
-    source: KeptStore,
-    target: KeptStore,
+    source: Store,
+    target: Store,
     shards: Sequence[ShardStatus],
     tables: Mapping[str, Row],
     progress: Callable[[str, int, int], None],
@@ -148,7 +162,7 @@ async def _compare(
 
 
 async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) -> None:
-    """Raises ``JournalCorrupt`` unless the rows are the same on both sides."""
+    """Raise ``JournalCorrupt`` unless the rows are the same on both sides."""
     last = first
     async for after, rows in _pages(read, first, len(first)):
         if await read_copy(after, len(rows)) != rows:
@@ -161,7 +175,7 @@ async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) ->
 
 
 async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row, Sequence[Row]]]:
-    """All rows, in pages of about as many bytes, each with the key before it: the first ``keys`` columns."""
+    """Yield all rows in pages of similar size in bytes, each with the key before it. A key has ``keys`` columns."""
     limit = _ROWS_FIRST
     while rows := await read(after, limit):
         yield after, rows
@@ -170,11 +184,20 @@ async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row,
         limit = min(_PAGE_BYTES * len(rows) // max(size, 1) + 1, _ROWS_MAX)
 
 
-def _table(store: KeptStore, table: str) -> _Read:
-    return lambda after, limit: store.read_rows(table, after=after, limit=limit)
+def _maintenance(store: Store) -> Maintenance:
+    if (maintenance := parts_of(store).maintenance) is None:
+        raise ConfigurationError(
+            f"{type(store).__name__} cannot be copied or copied into, because it is not a KeptStore. Use a SQLite "
+            "or PostgreSQL journal."
+        )
+    return maintenance
 
 
-def _log(store: KeptStore, shard: int, until: int = POSITION_MASK) -> _Read:
+def _table(store: Store, table: str) -> _Read:
+    return lambda after, limit: _maintenance(store).read_rows(table, after=after, limit=limit)
+
+
+def _log(store: Store, shard: int, until: int = POSITION_MASK) -> _Read:
     async def read(after: Row, limit: int) -> Sequence[Row]:
         records = await store.read_log(shard, after=after[1], limit=limit)
         return [tuple(map(_as_bytes, msgspec.structs.astuple(each))) for each in records if each.position <= until]

@@ -29,13 +29,13 @@ Heartbeats: TypeAlias = Mapping[str, int]
 """The number of heartbeats of each member."""
 
 _PREFIX: Final = "feature:"
-_RECORD_7F5FD7A: Final = b"\x92\x98"
-"""How a member record of 0.1.1 begins: a pair whose first item has eight fields. Later releases have more fields."""
+_RECORD_0_1_1: Final = b"\x92\x98"
+"""The first bytes of a member record of 0.1.1: a pair whose first item has eight fields. Later ones have more."""
 _PROTOCOL_FIELD, _PROTOCOL_0_2_0 = 8, 2
 """The place of ``Member.protocol`` in a member record, and its value in 0.2.0."""
 _SILENT_POLLS: Final = 12
 _POLL_S: Final = 0.25
-"""A member that is silent for all polls, which last as long as the default lease, has stopped."""
+"""The pause between polls. All polls last as long as the default lease; a member silent for that long has stopped."""
 
 
 def meta_name(feature: Feature) -> str:
@@ -43,7 +43,7 @@ def meta_name(feature: Feature) -> str:
 
 
 def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
-    """The features that these rows of ``meta`` name. Raises ``ConfigurationError`` for an unknown one."""
+    """Return the features that these rows of ``meta`` name. Raises ``ConfigurationError`` for an unknown one."""
     names = {name.removeprefix(_PREFIX) for name in meta_names if name.startswith(_PREFIX)}
     known: tuple[Feature, ...] = get_args(Feature)
     if unknown := names.difference(known):
@@ -55,7 +55,7 @@ def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
 
 
 def _misreads(record: bytes, feature: Feature) -> bool:
-    return record.startswith(_RECORD_7F5FD7A) or (feature == "packing" and _is_of_0_2_0(record))
+    return record.startswith(_RECORD_0_1_1) or (feature == "packing" and _is_of_0_2_0(record))
 
 
 def _is_of_0_2_0(record: bytes) -> bool:
@@ -66,7 +66,7 @@ def _is_of_0_2_0(record: bytes) -> bool:
 
 
 def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:
-    """Raises ``ConfigurationError`` if an older node has joined or sent a heartbeat since ``stopped`` was read."""
+    """Raise ``ConfigurationError`` if an older node has joined or sent a heartbeat since ``stopped`` was read."""
     live = [name for name, beats, record in members if _misreads(record, feature) and stopped.get(name) != beats]
     if live:
         raise ConfigurationError(
@@ -88,7 +88,7 @@ class FeatureMarker:
         self._attempts: dict[Feature, asyncio.Task[None]] = {}
 
     async def use(self, feature: Feature, generation: int) -> None:
-        """A fail-over or restore may lose the mark, so it is written again in each ``generation`` of the journal."""
+        """Write the feature's mark once in each ``generation``: a fail-over or restore may lose the mark."""
         if (feature, generation) in self._marked:
             return
         if feature not in get_args(Feature):

@@ -8,26 +8,26 @@ from actorkit.journal.parts import StreamScan, parts_of
 from actorkit.journal.protocols import Journal
 from actorkit.journal.records import DELETED_TYPE, ScannedStream
 
-__all__ = ["DELETED_TYPE", "ScannedStream", "all_streams", "live_streams", "scan_streams"]
+__all__ = ["DELETED_TYPE", "all_streams", "live_streams", "scan_streams"]
 
 
 _SCANNED_AT_ONCE: Final = 1_000
 
 
 async def scan_streams(store: Journal, type: str, *, after: str, limit: int) -> list[ScannedStream]:
-    """Scans any store. One without a scan of its own, or with an overridden ``streams``, gives only the names."""
+    """List a type's streams in any store. Without a ``StreamScan`` part, the result has only the live streams."""
     if (scan := parts_of(store).scan) is not None:
         return await scan.scan_streams(type, after=after, limit=limit)
     return [ScannedStream(name) for name in await store.streams(type, after=after, limit=limit)]
 
 
 async def all_streams(store: Journal, type: str, *, after: str, limit: int) -> list[str]:
-    """Like ``Journal.streams``, but includes the deleted streams."""
+    """List a type's streams like ``Journal.streams``, but include the deleted ones."""
     return [each.stream for each in await scan_streams(store, type, after=after, limit=limit)]
 
 
 async def live_streams(scan: StreamScan, type: str, *, after: str, limit: int) -> list[str]:
-    """Implements ``Journal.streams``. Each read is short, however many deleted streams lie between the live ones."""
+    """Implement ``Journal.streams`` with a scan. Each read is short, however many deleted streams it must skip."""
     names: list[str] = []
     wanted = limit
     while len(names) < limit:

@@ -70,11 +70,11 @@ __all__ = ["MemoryJournal"]
 
 
 _Name: TypeAlias = tuple[str, str, bool]
-"""The key of what is due: stream, reminder or target, whether it is a lane."""
+"""The key of a reminder or channel: the stream, the reminder's name or the receiver, and whether it is a channel."""
 
 
 class _StoredShard:
-    """One shard's lease and log, when its streams' reminders and lanes are due, and which runs are active."""
+    """One shard's lease, its log, the due times of its reminders and channels, and its active runs."""
 
     __slots__ = ("active", "due", "epoch", "head", "log", "owner")
 
@@ -84,16 +84,16 @@ class _StoredShard:
         self.head = 0
         self.log: list[Recorded] = []
         self.due: list[tuple[int, _Name]] = []
-        """Sorted."""
+        """The due time and key of each of the shard's reminders and channels, sorted."""
         self.active: set[str] = set()
 
     def index_after(self, position: int) -> int:
-        """The index in ``log`` of the first record after a position."""
+        """Return the index in ``log`` of the first record after a position."""
         return bisect_right(self.log, position, key=_position)
 
 
 class _DueRow:
-    """A lane with its messages by number, ascending, or a reminder with its call under ``at_us``."""
+    """A channel with its messages by ascending number, or a reminder with its one call under the key ``at_us``."""
 
     __slots__ = ("at_us", "calls", "shard", "tries")
 
@@ -111,7 +111,7 @@ class _Stream:
 
     def __init__(self) -> None:
         self.removed = 0
-        """The number of events that were removed from its beginning."""
+        """The number of events that were removed from the beginning of the stream."""
         self.events: list[Recorded] = []
         self.outcomes: list[Recorded] = []
         self.keyed: list[Recorded] = []
@@ -120,7 +120,7 @@ class _Stream:
 
 
 class MemoryJournal:
-    """A `Store` in memory.
+    """A ``Store`` in memory.
 
     It keeps its contents when it is closed and opened again, so a test can use it to restart a node.
 
@@ -152,9 +152,9 @@ class MemoryJournal:
         """The members, in the order in which they have joined."""
         self._joined = 0
         self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
-        """Lanes and reminders, by stream and whether it is a lane, then by name."""
+        """The channels and reminders, first by stream and whether they are channels, then by receiver or name."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
-        """Refused calls by id, each with the sender's shard and the message's number."""
+        """The rejected calls by id, each with the sender's shard and the message's number."""
         self._refused_last = 0
         self._runs: dict[str, RunEntry] = {}
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}
@@ -163,7 +163,7 @@ class MemoryJournal:
         self._id_pages = MemoryIdPages()
         self._gaps = Gaps()
         self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
-        """The time of each origin and whether it is pending, by stream and sequence."""
+        """The time of each stream start and whether it is pending, by stream and sequence."""
 
     @property
     def capabilities(self) -> Capabilities:
@@ -209,9 +209,9 @@ class MemoryJournal:
         return [Refused(refused[n]) if n in refused else self._append(append) for n, append in enumerate(batch)]
 
     def _append(self, append: Append) -> AppendResult:
-        unfit = self._fenced(append) or self._conflicting(append)
-        if unfit is not None:
-            return unfit
+        failure = self._fenced(append) or self._conflicting(append)
+        if failure is not None:
+            return failure
         if append.settles is not None and not self._settle(append, append.settles):
             return Gone()
         if leaves_record(append):
@@ -219,17 +219,17 @@ class MemoryJournal:
         if append.origin is not None:
             self._add_origin(append, append.origin)
         head = self._shards[append.shard].head
-        first_in_lanes = bool(append.sends) and self._begins_lanes(append)
-        self._owe(append, head)
+        first_in_lanes = bool(append.sends) and self._begins_channels(append)
+        self._add_to_outbox(append, head)
         if append.run is not None:
-            self._note(append, append.run)
+            self._set_run(append, append.run)
         for form in append.forms:
             self._forms.setdefault(form[:4], form)
         return Appended(head, first_in_lanes)
 
-    def _begins_lanes(self, append: Append) -> bool:
-        new_lanes = {each.target for each in append.sends if self._find((append.stream, each.target, True)) is None}
-        return len(new_lanes) == len(append.sends)
+    def _begins_channels(self, append: Append) -> bool:
+        new_channels = {each.target for each in append.sends if self._find((append.stream, each.target, True)) is None}
+        return len(new_channels) == len(append.sends)
 
     def _record(self, append: Append) -> None:
         shard = self._shards[append.shard]
@@ -369,7 +369,7 @@ class MemoryJournal:
     # --------------------------------------------------------------------------------------- messages and reminders
 
     def _settle(self, append: Append, settles: Settlement) -> bool:
-        """Deletes what the append handles; false: it is not there."""
+        """Delete the message or reminder that the append acknowledges, and return whether it was there."""
         sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
         row = (sender, append.stream, True) if name is None else (sender, name, False)
         due = self._find(row)
@@ -385,8 +385,8 @@ class MemoryJournal:
             self._refused[id] = refused, due.shard, number if name is None else -id
         return True
 
-    def _owe(self, append: Append, head: int) -> None:
-        """Stores the append's reminders, messages and lanes."""
+    def _add_to_outbox(self, append: Append, head: int) -> None:
+        """Store the append's reminders and messages, and the next delivery attempts of its channels."""
         shard, stream = append.shard, append.stream
         for name, at_us, call in append.reminders:
             self._set_due((stream, name, False), _DueRow(shard, at_us, {at_us: call}) if at_us else None)
@@ -407,7 +407,7 @@ class MemoryJournal:
         return self._due.get((stream, lane), {}).get(other)
 
     def _set_due(self, name: _Name, due: _DueRow | None) -> None:
-        """Sets, moves or deletes what is due under a name."""
+        """Store or reschedule the reminder or channel with this key, or delete it if ``due`` is ``None``."""
         stream, other, lane = name
         rows = self._due.setdefault((stream, lane), {})
         before = rows.pop(other, None)
@@ -425,7 +425,7 @@ class MemoryJournal:
         skipped = frozenset(skip)
         limit = max(limit, 0)
         busy = sum(bool(due) and due[0][0] <= until_us for due in (self._shards[shard].due for shard in shards))
-        # Each shard gets its part, and one row more, which says when the next is due.
+        # Read each shard's share of the page, and one more row, which gives the shard's next due time.
         part = -(-limit // max(busy, 1))
         found: list[tuple[int, int, _Name]] = []
         for shard in shards:
@@ -479,7 +479,7 @@ class MemoryJournal:
 
     # --------------------------------------------------------------------------------------------------------- runs
 
-    def _note(self, append: Append, run: RunNote) -> None:
+    def _set_run(self, append: Append, run: RunNote) -> None:
         stream, time_us = append.stream, append.time_us
         before = self._runs.get(stream)
         begun_us = time_us if before is None else before.begun_us

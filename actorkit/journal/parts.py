@@ -721,7 +721,7 @@ class StoreParts:
 
     @property
     def recent(self) -> EventReader:
-        """Reads of a stream that may leave out archived events. The store itself, if it overrides these reads."""
+        """Read of a stream that may leave out archived events. The store itself, if it overrides these reads."""
         is_plain = "is_composed" in _first_definition(self._store, "read_stream", "read_events")
         own: EventReader | None = _own(self._store, "recent") if is_plain else None
         return self._store if own is None else own

@@ -8,13 +8,13 @@ from typing import Final
 __all__ = ["POSITION_BITS", "POSITION_MASK", "log_ranges"]
 
 POSITION_BITS: Final = 40
-"""``record.log`` is ``shard << 40 | position``."""
+"""The number of bits of a position. The column ``record.log`` is ``shard << 40 | position``."""
 
 POSITION_MASK: Final = (1 << POSITION_BITS) - 1
 
 
 def log_ranges(ranges: Mapping[int, tuple[int, int]]) -> list[tuple[int, int]]:
-    """Turns ranges of positions by shard into ascending ranges of ``record.log``, and leaves out the empty ones."""
+    """Turn ranges of positions by shard into ascending ranges of ``record.log``, and leave out the empty ones."""
     return [
         ((shard << POSITION_BITS) + max(after, 0), (shard << POSITION_BITS) + min(until, POSITION_MASK))
         for shard, (after, until) in sorted(ranges.items())

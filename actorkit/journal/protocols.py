@@ -5,8 +5,8 @@ protocol for each subject. The data types are defined in ``actorkit.journal.reco
 
 A store holds one **log per shard**. A record in the log is either one event of one stream, or the outcome of a command
 that emitted nothing but has an idempotency key. Positions in a shard start at 1 and follow commit order. They have no
-gaps if `Capabilities.gapless_positions` is set. The events of a stream are numbered from 1 by `sequence`, without gaps.
-An outcome record has a position, and the sequence 0.
+gaps if ``Capabilities.gapless_positions`` is set. The events of a stream are numbered from 1 by ``sequence``, without
+gaps. An outcome record has a position, and the sequence 0.
 
 A store also holds the **outbox**. An append may send messages to other streams and set reminders. Each stays until an
 append of the receiver *settles* (acknowledges) it, which deletes its row in the same transaction. If the row is gone,
@@ -17,7 +17,7 @@ whole, and exists while it has messages.
 A workflow run is a stream too. Its appends also maintain its row in the **table of runs**, so that runs can be found by
 phase, step and age without reading their events.
 
-Retention may remove records later, and lists the gaps that it leaves. See `actorkit.journal.removal`.
+Retention may remove records later, and lists the gaps that it leaves. See ``actorkit.journal.removal``.
 
 Every append carries the shard's epoch. The transaction that would store the append rejects it if the epoch has changed
 (the fencing token of Kleppmann, "How to do distributed locking", 2016; Chubby's sequencers).

@@ -1,7 +1,8 @@
 """The data that passes between the runtime and a store: appends, their results, and the results of reads.
 
-Some released names differ from the manual's terms. A *lane* is a channel, to *settle* is to acknowledge, a *refused*
-call is a rejected one, a *form* is an event schema, and the *origin* of a stream is a stream start.
+Some released names differ from the manual's terms. A *lane* is the channel from one stream to another, to *settle* is
+to acknowledge, a *refused* call is a rejected one, and a *form* is an event schema. A ``StreamOrigin`` is a stream
+start: a deletion or a checkpoint.
 """
 
 from __future__ import annotations
@@ -74,18 +75,18 @@ __all__ = [
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """The differences between stores. Check these instead of the store's class."""
+    """A store's guarantees and its size limit. ``actorkit.journal.parts.parts_of`` finds its optional parts."""
 
     durable: bool
     """True if an acknowledged append survives the end of the process."""
     multi_process: bool
     """True if several processes may open the same store."""
     gapless_positions: bool
-    """True if positions within a shard have no holes; else they only grow."""
+    """True if the positions in a shard's log are consecutive. Otherwise they only increase."""
     multi_stream_atomic: bool
     """True if one batch is one transaction, so that its appends become visible together."""
     payload_max_bytes: int
-    """The largest payload, metadata, outcome, call or refusal; an append with a larger one is ``Refused``."""
+    """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
 
 
 Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
@@ -93,7 +94,7 @@ Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
 
 
 Row: TypeAlias = tuple[Any, ...]
-"""A row as all engines have it."""
+"""A table row in the engine-neutral layout that ``actorkit journal copy`` uses."""
 
 
 # -------------------------------------------------------------------------------------------------------------- appends
@@ -108,9 +109,9 @@ class NewEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Sending(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message in the outbox. It is redelivered until an append of the receiver settles it.
+    """A message in the outbox. It is redelivered until an append of the receiver acknowledges it.
 
-    Its number is `position of the append's last record << 12 | index in Append.sends`, so the numbers in a lane
+    Its number is ``position of the append's last record << 12 | index in Append.sends``, so the numbers in a channel
     increase.
     """
 
@@ -121,13 +122,13 @@ class Sending(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Reminder(NamedTuple):
-    """Sets the stream's reminder of that name, in place of an earlier one of the same name."""
+    """A change to one of the stream's reminders. It replaces an earlier reminder of the same name."""
 
     name: str
     at_us: int
-    """The time when it is due: microseconds since 1970 UTC. 0 deletes the reminder of that name, if there is one."""
+    """The due time, in microseconds since 1970 UTC. 0 deletes the reminder of this name, if there is one."""
     call: bytes = b""
-    """The call that the stream is to handle then; opaque to the store."""
+    """The call that the stream is to handle at the due time; opaque to the store."""
 
 
 class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -136,17 +137,17 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
     sender: str
     """The stream that has sent the message; for a reminder the appending stream itself."""
     number: int
-    """The message's number, or the reminder's `at_us`, so that a rescheduled reminder is not deleted."""
+    """The message's number, or the reminder's ``at_us``, so that a rescheduled reminder is not deleted."""
     name: str | None = None
-    """The reminder's name, or `None` for a message."""
+    """The reminder's name, or ``None`` for a message."""
     refusal: bytes | None = None
-    """If set, the receiver rejected the call. The store keeps the call with this value, for `read_refused`."""
+    """If set, the receiver rejected the call. The store keeps the call with this value, for ``read_refused``."""
 
 
 class Lane(NamedTuple):
-    """Sets the next delivery attempt for the messages from the appending stream to `target`, if there are any.
+    """The next delivery attempt of the channel from the appending stream to ``target``, if that has messages.
 
-    Only the owner of the sender's shard sets it. A lane whose messages were all handled needs none.
+    Only the owner of the sender's shard sets it. A channel whose messages were all handled needs none.
     """
 
     target: str
@@ -163,7 +164,7 @@ class RunNote(NamedTuple):
     active: bool
     """Whether the shard's owner must execute the run. False if the run is waiting or has finished."""
     step: str = ""
-    """The step that it waits for, as ``Wallet.hold``."""
+    """The step that the run is waiting for, such as ``Wallet.hold``."""
     tries: int = 0
     """The number of failed attempts of the step."""
     why: str = ""
@@ -181,22 +182,23 @@ class EventForm(NamedTuple):
     event: str
     version: int
     form: str
-    """Opaque to the store. One event may have several, since not every change needs a new version."""
+    """The encoded schema; opaque to the store. One version may have several, since not every change needs a new one."""
     release: int
-    """The number of the program that has stored it first, as ``enter_release`` gives it."""
+    """The number of the program's release that first stored the schema, as ``enter_release`` returned it."""
 
 
 class StreamOrigin(NamedTuple):
-    """Says that an event of the append replaces all earlier ones of its stream. See ``actorkit.journal.removal``."""
+    """A stream start: an event of the append that replaces all earlier events. See ``actorkit.journal.removal``."""
 
     sequence: int
     deletes: bool
     """True if the stream's snapshots, its reminders and its row in the table of runs are deleted. That happens after
-    the append's settlement, and before its own reminders and its note are stored."""
+    the append's settlement, and before the append's own reminders and row are stored.
+    """
 
 
 ANY: Final = -1
-"""The value of `Append.expected` that skips the sequence check. Only for appends without events."""
+"""The value of ``Append.expected`` that skips the sequence check. Only for appends without events."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -211,7 +213,7 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The shard's epoch, from 1: an append under epoch 0 is always fenced, also in a shard that was never acquired."""
     stream: str
     expected: int
-    """The stream's sequence before this append; 0 for a stream without events. ``ANY``: it is not checked."""
+    """The stream's sequence before this append: 0 for a stream without events, or ``ANY`` to skip the check."""
     events: tuple[NewEvent, ...]
     time_us: int
     """The records' time, in microseconds since 1970 UTC.
@@ -220,38 +222,38 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     wall time, because the messages are due then.
     """
     metadata: bytes
-    """The origin of the append: who caused it. Opaque to the store, kept with each event."""
+    """The encoded origin of the command, which says who caused it. Opaque to the store, and kept with each event."""
     key: str | None = None
     """The command's idempotency key, under which ``find_key`` finds its record; scoped to the stream."""
     outcome: bytes | None = None
     """The outcome of the command; opaque to the store, kept with the last event or as a record of its own."""
     sends: tuple[Sending, ...] = ()
-    """At most 4,096 messages. A new lane is due at `time_us`. An existing lane keeps its due time, so new messages wait
-    behind ones that are being retried.
+    """The messages to send, at most 4,096. A new channel is due at ``time_us``. An existing channel keeps its due time,
+    so new messages wait behind ones that are being retried.
     """
     reminders: tuple[Reminder, ...] = ()
-    """Set or deleted in this order, after the settlement: a reminder's own append may set it again."""
+    """The reminders to set or delete, in order. They follow the settlement, so a reminder's append may set it again."""
     settles: Settlement | None = None
     """The message or reminder that the append acknowledges. Only the receiver's shard is fenced, not the sender's."""
     lanes: tuple[Lane, ...] = ()
-    """The next delivery attempts of lanes, applied after the rest of this append."""
+    """The next delivery attempts of the stream's channels, applied after the rest of this append."""
     forms: tuple[EventForm, ...] = ()
-    """The schemas of its events that may not be stored yet. A stored schema is not changed."""
+    """The schemas of the append's events that may not be stored yet. A stored schema is not changed."""
     run: RunNote | None = None
-    """The stream's new row in the table of runs, or `None` to leave it unchanged."""
+    """The stream's new row in the table of runs, or ``None`` to leave it unchanged."""
     origin: StreamOrigin | None = None
-    """Only for a ``RemovalStore``, and only after ``use_feature``."""
+    """The stream start among the events, if any. Only for a ``RemovalStore``, and only after ``use_feature``."""
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The append is stored and durable.
 
-    `position` is that of its last record, or the head of the shard's log if it created no record.
+    ``position`` is that of its last record, or the head of the shard's log if it created no record.
     """
 
     position: int
     first_in_lanes: bool = False
-    """True if each of its messages is the first of its lane, so that they can be delivered without being read."""
+    """True if each message of the append is the first of its channel, so that it can be delivered without a read."""
 
 
 class Fenced(msgspec.Struct, frozen=True, gc=False):
@@ -267,7 +269,7 @@ class Conflict(msgspec.Struct, frozen=True, gc=False):
 
 
 class Gone(msgspec.Struct, frozen=True, gc=False):
-    """The append was not stored, because the message or reminder that it settles was already handled."""
+    """The append was not stored, because the message or reminder that it acknowledges was already handled."""
 
 
 class Refused(msgspec.Struct, frozen=True, gc=False):
@@ -277,7 +279,7 @@ class Refused(msgspec.Struct, frozen=True, gc=False):
 
 
 AppendResult: TypeAlias = Appended | Fenced | Conflict | Gone | Refused | JournalCorrupt
-"""The result of one append. `JournalCorrupt` is returned here, not raised: the append was not stored, because the
+"""The result of one append. ``JournalCorrupt`` is returned here, not raised: the append was not stored, because the
 stored data is inconsistent.
 """
 
@@ -286,15 +288,15 @@ stored data is inconsistent.
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """A record as it was read."""
+    """A record of a shard's log, as a read returns it."""
 
     shard: int
     position: int
     stream: str
     sequence: int
-    """0 for an outcome or messages without events."""
+    """The event's number in its stream, or 0 for a record that holds only an outcome or sends only messages."""
     type: str
-    """Empty where ``sequence`` is 0."""
+    """The name of the event's type. Empty if ``sequence`` is 0."""
     version: int
     payload: bytes
     time_us: int
@@ -318,13 +320,13 @@ class EventPage(msgspec.Struct, frozen=True, gc=False):
     """Type and version of each event."""
     payloads: Sequence[bytes]
     time_us: int
-    """The time of the last event; 0: there is none."""
+    """The time of the page's last event, or 0 if the page is empty."""
     more: bool
     """True if there may be events after these. An empty page is the end."""
 
     @classmethod
     def of(cls, events: Sequence[StoredEvent], *, more: bool = False) -> EventPage:
-        """Builds a page from `events`. `more` says whether further events may follow."""
+        """Build a page from ``events``. ``more`` says whether further events may follow."""
         return cls(
             [event[0] for event in events],
             [event[1:3] for event in events],
@@ -335,13 +337,14 @@ class EventPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class StreamStart(msgspec.Struct, frozen=True, gc=False):
-    """The answer of ``read_starts`` for one stream."""
+    """The first events of one stream, as ``read_starts`` returns them. Unrelated to a deletion or checkpoint."""
 
     events: EventPage | None
-    """The stream's first events, or `None` if it must be recovered separately because it has a snapshot or did not
-    fit."""
+    """The stream's first events, or ``None`` if the stream must be recovered separately, for example because it has a
+    snapshot or exceeds the size limit of the read.
+    """
     keyed: bool
-    """True if it has any record with a key."""
+    """True if the stream has any record with an idempotency key."""
 
 
 AskedKey: TypeAlias = tuple[str, str, int]
@@ -349,7 +352,7 @@ AskedKey: TypeAlias = tuple[str, str, int]
 
 
 UNDECIDED: Final = b""
-"""The answer for a key that must be looked up with ``find_key``."""
+"""The answer of ``find_keys`` for a key that the caller must look up singly, with ``find_key``."""
 
 
 OUTCOME_MAX_BYTES: Final = 4096
@@ -357,7 +360,7 @@ OUTCOME_MAX_BYTES: Final = 4096
 
 
 class Skimmed(NamedTuple):
-    """The times and the metadata of some events, each in any order."""
+    """The times and the metadata of a range of events, without their payloads. Each is in any order."""
 
     times_us: list[int]
     metadata: bytes
@@ -369,42 +372,42 @@ DELETED_TYPE: Final = "actorkit.Deleted"
 
 
 class ScannedStream(NamedTuple):
-    """A stream, and what listings and cleanup need to know of it."""
+    """A stream's name, with the two facts that decide whether it is listed and whether it needs cleanup."""
 
     stream: str
     is_deleted: bool = False
-    """True if its newest event is a deletion."""
+    """True if the stream's newest event is a deletion."""
     has_leftovers: bool = False
-    """True if it is deleted or has no events, and the database has a record of it without a sequence."""
+    """True if the stream is deleted or has no events, and the database still has one of its outcome records."""
 
 
 # ----------------------------------------------------------------------------------------------------- outbox and inbox
 
 
 class Due(msgspec.Struct, frozen=True, gc=False):
-    """A reminder whose time has come, or a lane whose messages are to be delivered."""
+    """A reminder that is due, or a channel whose messages are due for delivery."""
 
     shard: int
     stream: str
     name: str
-    """The reminder's name, or the lane's target."""
+    """The reminder's name, or the channel's receiving stream."""
     lane: bool
     at_us: int
     tries: int
-    """The lane's failed attempts; 0 for a reminder."""
+    """The number of the channel's failed delivery attempts; 0 for a reminder."""
     calls: tuple[tuple[int, bytes], ...]
-    """Pairs of number and call. For a lane, its first messages in order: at most 64, and at most 1 MiB unless the first
-    alone is larger. For a reminder, its one call, numbered by its `at_us`.
+    """Pairs of number and call. For a channel, its first messages in order: at most 64, and at most 1 MiB unless the
+    first alone is larger. For a reminder, its one call, numbered by its ``at_us``.
     """
 
 
 class DuePage(msgspec.Struct, frozen=True, gc=False):
-    """One page of the lanes and reminders that are due."""
+    """One page of the channels and reminders that are due."""
 
     items: list[Due]
     next_us: dict[int, int]
     """For each requested shard, the earliest due time of anything that was neither returned nor skipped. If that is not
-    after `until_us`, more can be read at once.
+    after ``until_us``, more can be read at once.
     """
 
 
@@ -412,39 +415,39 @@ class RefusedCall(msgspec.Struct, frozen=True, gc=False):
     """A message or reminder that its receiver rejected, kept for operators."""
 
     id: int
-    """A number that grows with each refused call."""
+    """A number that grows with each rejected call."""
     sender: str
     target: str
     """The receiving stream; for a reminder the same as ``sender``."""
     call: bytes
     refusal: bytes
     time_us: int
-    """The time of the append that refused it."""
+    """The time of the append that rejected the call."""
 
 
 class Posted(NamedTuple):
     """A command that another program has inserted in a transaction of its own."""
 
     number: int
-    """Grows within a transaction; transactions become visible in any order."""
+    """The row's number in the inbox. Numbers grow within a transaction, but transactions commit in any order."""
     type: str
     id: str
     command: str
     arguments: str
-    """A JSON object."""
+    """The command's arguments, as a JSON object."""
     fault: str = ""
-    """The reason why the row cannot be read as it was meant, if there is one. The texts are then escaped."""
+    """Why the row cannot be decoded, or empty if it can. If it is set, the other text fields are escaped."""
 
 
 class Taken(NamedTuple):
-    """A posted command as a message."""
+    """A command from the inbox, converted into a message for the outbox."""
 
     number: int
     shard: int
     stream: str
     call: bytes
     refusal: bytes | None
-    """Set: it can never be delivered, and is kept among the refused ones."""
+    """The encoded rejection, if the command can never be delivered. It is then stored among the rejected calls."""
 
 
 # ------------------------------------------------------------------------------------------ snapshots, runs and schemas
@@ -460,7 +463,7 @@ class StoredSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunEntry(msgspec.Struct, frozen=True, gc=False):
-    """A row of the table of runs: the run's latest note, with the times of its first and latest notes."""
+    """A row of the table of runs: the run's latest ``RunNote``, with the times of its first and latest ones."""
 
     stream: str
     phase: str
@@ -468,9 +471,9 @@ class RunEntry(msgspec.Struct, frozen=True, gc=False):
     tries: int
     why: str
     begun_us: int
-    """``time_us`` of the append that has made the row."""
+    """The time of the append that created the row."""
     changed_us: int
-    """``time_us`` of the last append with a note."""
+    """The time of the last append that changed the row."""
 
 
 class StoredForms(msgspec.Struct, frozen=True, gc=False):
@@ -478,7 +481,7 @@ class StoredForms(msgspec.Struct, frozen=True, gc=False):
 
     forms: list[EventForm]
     releases: dict[str, int]
-    """The numbers of programs, by their digests."""
+    """The number of each release of the user's program, by its digest."""
 
 
 # ----------------------------------------------------------------------------------------- members, leases and standbys
@@ -488,9 +491,9 @@ class Presence(msgspec.Struct, frozen=True, gc=False):
     """A member's latest heartbeat."""
 
     member: str
-    """Identifies one incarnation of one node."""
+    """The member's name, which identifies one incarnation of one node."""
     number: int
-    """Grows in the order in which members have joined."""
+    """A number that grows in the order in which members have joined."""
     beats: int
     """The number of heartbeats that the member has sent."""
     record: bytes
@@ -506,7 +509,7 @@ class Acquired(msgspec.Struct, frozen=True, gc=False):
 
 
 class Held(msgspec.Struct, frozen=True, gc=False):
-    """The shard belongs to another member. If `owner` is empty, the caller is not a member and cannot acquire
+    """The shard belongs to another member. If ``owner`` is empty, the caller is not a member and cannot acquire
     shards."""
 
     shard: int
@@ -515,7 +518,7 @@ class Held(msgspec.Struct, frozen=True, gc=False):
 
 
 class ShardStatus(msgspec.Struct, frozen=True, gc=False):
-    """One shard's record: which member owns it (empty: none), its epoch, the position of its newest record."""
+    """One shard's owner (empty if it has none), its epoch, and the position of its newest record."""
 
     shard: int
     owner: str
@@ -552,7 +555,7 @@ class Gap(NamedTuple):
 
 
 class PendingOrigin(NamedTuple):
-    """An origin whose earlier records have not been removed yet."""
+    """A stream start whose earlier records have not been removed yet."""
 
     time_us: int
     stream: str
@@ -564,19 +567,20 @@ class Removal(NamedTuple):
 
     shard: int
     epoch: int
-    """The shard's current epoch. Under any other, nothing is removed."""
+    """The shard's current epoch. If the shard has another epoch, nothing is removed."""
     stream: str
     origin_position: int
-    """The position of the origin that makes the records needless. For expired outcomes, that of one of them."""
+    """The position of the stream start that supersedes the records. For expired outcomes, that of one of them."""
     gaps: tuple[Gap, ...]
     """The positions of the records, as ``gaps_of`` gives them."""
     until: int
-    """The sequence up to which the stream has no events afterwards. Its snapshots and origins up to there go too."""
+    """The last sequence to be removed. The stream's snapshots and stream starts up to it are removed too."""
     completes: bool = False
-    """True if nothing is left before the origin, which is then no longer pending."""
+    """True if no record is left before the stream start, which then stops being pending."""
     whole: bool = False
-    """True if these are the stream's last records. The stream goes, and the shard's head advances by one position,
-    which is a gap. That makes every appender look up the shard's streams again."""
+    """True if these are the stream's last records. The stream is then removed, and the shard's head advances by one
+    position, which is a gap. The changed head makes every appender look up the shard's streams again.
+    """
 
 
 class GapRow(NamedTuple):
@@ -596,7 +600,7 @@ class GapPage(NamedTuple):
 
 
 class IdPage(NamedTuple):
-    """The counts of a range of fingerprints. Every journal has a page whose ``first`` is 0."""
+    """The removal counts of the run ids in one range of fingerprints. The first page's ``first`` is always 0."""
 
     first: int
     version: int
@@ -651,6 +655,6 @@ class RunSearch(NamedTuple):
     """Only runs whose start time and stream sort before this pair."""
 
     def includes(self, workflow: str, phase: str, step: str) -> bool:
-        """True if runs of this workflow, phase and step can match."""
+        """Return whether runs of this workflow, phase and step can match."""
         is_in_phase = not self.phases or phase in self.phases
         return is_in_phase and self.workflow in (None, workflow) and self.step in (None, step)

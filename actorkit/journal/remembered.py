@@ -1,4 +1,4 @@
-"""An appender's memory of shards and streams between batches, so that it need not look them up each time."""
+"""The cache of shards and streams that a SQL engine's appender keeps between batches, to save look-ups."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["KnownShard", "KnownStream", "forget_oldest"]
 
 
 class KnownShard(msgspec.Struct, gc=False):
-    """A shard as it was seen last. ``state`` changes when somebody else has changed it."""
+    """A shard's cached epoch and head. ``state`` changes whenever another writer is found to have changed the shard."""
 
     epoch: int
     head: int
@@ -18,7 +18,7 @@ class KnownShard(msgspec.Struct, gc=False):
 
 
 class KnownStream(msgspec.Struct, gc=False):
-    """A stream's number (0: it has none yet) and sequence, true while its shard is in this state."""
+    """A stream's cached row id (0 if it has no row yet) and sequence. Valid while its shard has the same ``state``."""
 
     name: str
     id: int
@@ -27,6 +27,6 @@ class KnownStream(msgspec.Struct, gc=False):
 
 
 def forget_oldest(streams: dict[str, KnownStream], most: int) -> None:
-    """Forgets the streams that were looked up longest ago: they are looked up again when needed."""
+    """Evict the streams that were looked up longest ago, until at most ``most`` are cached."""
     for name in list(islice(streams, max(0, len(streams) - most))):
         del streams[name]

@@ -1,13 +1,14 @@
-"""Removing records from a journal: what a store offers for it, and how readers tell removal from damage.
+"""Removing records from a journal, and how readers tell removal from corruption.
 
-An **origin** is an event that replaces everything before it in its stream: a deletion, or a checkpoint of the state.
-Recovery starts at the newest origin, so the records before it may be removed. A stream that ends with a deletion may
-be removed whole, and its name then starts again at sequence 1.
+A **stream start** is an event that replaces everything before it in its stream: a deletion, or a checkpoint of the
+state. Released and stored names call it an *origin*. Recovery begins at the newest stream start, so the records before
+it may be removed. A stream that ends with a deletion may be removed whole, and its name then starts again at sequence
+1.
 
-An expired outcome of a stream that is deleted or has no events may be removed without an origin.
+An expired outcome of a stream that is deleted or has no events may be removed without a stream start.
 
-Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it.
-A position that has no record and lies in no gap is damage. Gaps only grow, so a reader that finds records missing
+Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it. A
+position that has no record and lies in no gap means corruption. Gaps only grow, so a reader that finds records missing
 reads the gaps afterwards.
 """
 
@@ -42,17 +43,17 @@ class RemovalStore(Removals, Protocol):
 
     @property
     def removes_records(self) -> bool:
-        """True. A store that wraps another one answers for that one."""
+        """True if the store supports removal. A wrapper returns the value of the store behind it."""
         ...
 
 
 def removal_store(store: object) -> RemovalStore | None:
-    """The store, if it can remove records. A store that was written for an earlier release cannot."""
+    """Return the store if it can remove records, otherwise ``None``."""
     return cast("RemovalStore | None", parts_of(store).removals)
 
 
 async def newest_origin(store: object, stream: str, max_sequence: int | None, max_time_us: int | None) -> int:
-    """The sequence of the stream's newest origin within these limits, or 0."""
+    """Return the sequence of the newest stream start of ``stream`` within these limits, or 0."""
     removing, unlimited = parts_of(store).removals, (1 << 63) - 1
     if removing is None:
         return 0
@@ -64,16 +65,16 @@ async def newest_origin(store: object, stream: str, max_sequence: int | None, ma
 
 
 async def gaps_in(store: object, ranges: Mapping[int, tuple[int, int]]) -> Gaps:
-    """The gaps that overlap these ranges. Call it after the read that found records missing."""
+    """Read the gaps that overlap these ranges. Call this after the read that found records missing."""
     removing = parts_of(store).removals
     return Gaps(await removing.read_gaps(ranges) if removing is not None and ranges else ())
 
 
 async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorded]:
-    """The last record of each shard up to these positions, unless it is damaged or retention has left none."""
+    """Read each shard's last record up to its position in ``heads``. A shard with no such record is left out."""
     found: list[Recorded] = []
     ranges = {shard: (head - 1, head) for shard, head in heads.items() if head}
-    # Each round passes the gaps of one epoch. What is older than so many restarts is of no interest to any caller.
+    # Each round passes the gaps of one epoch. No caller needs a record that is more restarts old than this.
     for _ in range(_EPOCHS_BACK_MAX):
         records = await store.read_logs(ranges) if ranges else []
         found += records
@@ -85,7 +86,7 @@ async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorde
 
 
 def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
-    """The gaps that removing these records of one shard leaves."""
+    """Return the gaps that removing these records of one shard leaves."""
     gaps: list[Gap] = []
     for record in sorted(records, key=lambda each: each.position):
         if gaps and (gaps[-1].last, gaps[-1].epoch) == (record.position - 1, record.epoch):
@@ -96,7 +97,7 @@ def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
 
 
 class Gaps:
-    """Gaps in order, to look positions up in. Pure."""
+    """A sorted list of gaps in which positions can be looked up. It does no I/O."""
 
     def __init__(self, gaps: Iterable[Gap] = ()) -> None:
         self.all = list(gaps)
@@ -105,12 +106,12 @@ class Gaps:
         return bisect_left(self.all, (shard, position), key=lambda gap: (gap.shard, gap.last))
 
     def at(self, shard: int, position: int) -> Gap | None:
-        """The gap that a position lies in."""
+        """Return the gap that contains a position, or ``None``."""
         found = self.within(shard, position - 1, position)
         return found[0] if found else None
 
     def within(self, shard: int, after: int, until: int) -> list[Gap]:
-        """The gaps that overlap the positions after ``after`` up to ``until``."""
+        """Return the gaps that overlap the positions after ``after`` up to ``until``."""
         found: list[Gap] = []
         for index in range(self._index(shard, after + 1), len(self.all)) if after < until else ():
             gap = self.all[index]
@@ -120,8 +121,10 @@ class Gaps:
         return found
 
     def first_lost(self, shard: int, after: int, until: int, present: Iterable[int] = ()) -> tuple[int, int] | None:
-        """The first and last position of the first stretch after ``after``, up to ``until``, that is neither
-        ``present`` nor in a gap."""
+        """Return the first and last position of the first lost range after ``after`` up to ``until``, or ``None``.
+
+        A position is lost if it is neither in ``present`` nor in a gap.
+        """
         known = sorted([(each, each) for each in present] + [gap[1:3] for gap in self.within(shard, after, until)])
         for first, last in [*known, (until + 1, until + 1)]:
             if after < until and first > after + 1:
@@ -130,7 +133,7 @@ class Gaps:
         return None
 
     def add(self, gap: Gap) -> None:
-        """Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch."""
+        """Add a gap that overlaps no other, and merge it with its neighbours of the same epoch."""
         start = end = self._index(gap.shard, gap.first)
         for other in self.all[max(start - 1, 0) : start + 1]:
             if (other.shard, other.epoch) != (gap.shard, gap.epoch):

@@ -1,8 +1,8 @@
-"""How often retention has removed a run of each id.
+"""Counts how often retention has removed a run of each id.
 
-The keys of a run's steps follow from its id and this count. A run that a restore has lost therefore gets its keys
-again, and a run that reuses the id of a removed one gets new keys. The counts are never dropped: a count that changed
-between a backup and the repetition of a lost run would change that run's keys.
+The idempotency keys of a run's steps follow from its id and this count. A run that a restore has lost therefore gets
+the same keys again, and a run that reuses the id of a removed one gets new keys. The counts are never dropped: a count
+that changed between a backup and the repetition of a lost run would change that run's keys.
 
 An id takes ten bytes, a fingerprint and its count. The entries are kept sorted in pages, because a row for each id
 would take several times as much. A page covers the fingerprints from its ``first`` up to that of the next page.
@@ -16,30 +16,25 @@ from hashlib import blake2b
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.parts import RemovedIds, parts_of
+from actorkit.journal.parts import parts_of
 from actorkit.journal.records import IdPage
 
-__all__ = ["IdPage", "MemoryIdPages", "count_removals", "id_page_store", "removal_counts"]
+__all__ = ["MemoryIdPages", "count_removals", "removal_counts"]
 
 _FINGERPRINT_BYTES, _ENTRY_BYTES = 6, 10
 _PAGE_ENTRIES_MAX: Final = 400
 _WRITES_MAX: Final = 20
 
 
-def id_page_store(store: object) -> RemovedIds | None:
-    """The store, if it keeps the pages. A store that was written for an earlier release does not."""
-    return parts_of(store).removed_ids
-
-
 async def removal_counts(store: object, streams: Sequence[str]) -> list[int] | None:
-    """The count of each stream, or ``None`` if the journal keeps no counts. Raises ``JournalError``."""
+    """Return how often each stream was removed, or ``None`` if the journal keeps no counts. Raises ``JournalError``."""
     paged, fingerprints = parts_of(store).removed_ids, [_fingerprint(stream) for stream in streams]
     pages = [] if paged is None else await paged.read_id_pages(fingerprints)
     return [_count(_page_of(pages, each), each) for each in fingerprints] if pages else None
 
 
 async def count_removals(store: object, earlier: Mapping[str, int | None]) -> dict[str, int | None]:
-    """Counts the removal of these runs before it happens, and returns the new counts. Raises ``JournalError``.
+    """Count the removal of these runs before it happens, and return the new counts. Raises ``JournalError``.
 
     ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. It is ``None`` for a
     run that began without one.
@@ -74,7 +69,7 @@ def _page_of(pages: Sequence[IdPage], fingerprint: int) -> IdPage:
 
 
 def _find(entries: bytes, fingerprint: int) -> tuple[int, int]:
-    """The start and the end of a fingerprint's entry. They are equal if it has none."""
+    """Return the start and end offsets of a fingerprint's entry. They are equal if there is no such entry."""
     wanted, starts = fingerprint.to_bytes(_FINGERPRINT_BYTES), range(0, len(entries), _ENTRY_BYTES)
     start = _ENTRY_BYTES * bisect_left(starts, wanted, key=lambda at: entries[at : at + _FINGERPRINT_BYTES])
     return start, start + _ENTRY_BYTES * entries.startswith(wanted, start)
@@ -86,7 +81,7 @@ def _count(page: IdPage, fingerprint: int) -> int:
 
 
 def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
-    """The next version of a page, and the pages that it has no room for."""
+    """Return the next version of a page with these counts, followed by the pages split off if it overflows."""
     entries = page.entries
     for fingerprint, count in counts.items():
         start, end = _find(entries, fingerprint)
@@ -103,7 +98,7 @@ def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
 
 
 class MemoryIdPages:
-    """The pages of a journal in memory."""
+    """The removal counts of a ``MemoryJournal``, in pages."""
 
     def __init__(self) -> None:
         self._pages = [IdPage(0, 0, 0, b"")]

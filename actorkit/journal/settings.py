@@ -20,10 +20,10 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     queue_max_appends: int = 65_536
     """The maximum number of appends that wait for a commit, about 1 s of work at full speed. Further commands get
-    `Overloaded`.
+    ``Overloaded``.
     """
     queue_max_bytes: int = 64 << 20
-    """The maximum size of the appends that wait for a commit. Further commands get `Overloaded`."""
+    """The maximum size of the appends that wait for a commit. Further commands get ``Overloaded``."""
     append_timeout_s: float = 10.0
     """The time after which the outcome of a commit counts as unknown. Keep it above the store's own timeouts."""
     overdue_max_batches: int = 4
@@ -42,7 +42,7 @@ class ArchiveSettings(msgspec.Struct, frozen=True, kw_only=True):
     time for commands.
     """
     waiting_max: int = 2_000
-    """The number of reads that may wait for their turn. Further ones fail with `JournalUnavailable`."""
+    """The number of reads that may wait for their turn. Further ones fail with ``JournalUnavailable``."""
     timeout_s: float = 30.0
     """The time limit for reading or writing one segment, including retries."""
     cache_max_bytes: int = 64 << 20
@@ -56,14 +56,14 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How long one operation waits for other processes: first for the lock file, then for SQLite's own lock."""
     gate_max_s: float = 0.25
     """How long a process waits for the process ahead of it in the lock queue, which may be suspended, before it
-    overtakes. A shorter time is less fair when writes are slow. Keep it well below `ClusterSettings.lease_s`.
+    overtakes. A shorter time is less fair when writes are slow. Keep it well below ``ClusterSettings.lease_s``.
     """
     payload_max_bytes: int = 1 << 20
     """The maximum size of a record's payload, metadata or outcome. A large record delays the records behind it."""
     jobs_max: int = 1024
-    """The maximum number of writes that wait for the writer thread. Further writes get `JournalUnavailable`."""
+    """The maximum number of writes that wait for the writer thread. Further writes get ``JournalUnavailable``."""
     reads_max: int = 10_000
-    """The maximum number of running or waiting reads. Further reads get `JournalUnavailable`."""
+    """The maximum number of running or waiting reads. Further reads get ``JournalUnavailable``."""
     replay_max_bytes: int = 4 << 20
     """The maximum size of one page of events during replay. A larger event is read alone. A replay holds up to three
     pages in memory.
@@ -79,7 +79,7 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     wal_max_bytes: int = 256 << 20
     """The size at which the write-ahead log is truncated, which waits for readers. Use at least twice the size that
-    `checkpoint_pages` gives.
+    ``checkpoint_pages`` gives.
     """
     truncate_timeout_s: float = 0.2
     """How long truncating the write-ahead log may block appends while it waits for readers. It is then retried later.
@@ -88,8 +88,8 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the writer's page cache."""
     process_after_appends: int | None = 1_000
     """The number of appends, in commits of 16 or more, after which a separate process takes over the writing. That
-    roughly doubles the throughput and costs about 30 MiB. Use 0 to start the process at once, and `None` never to start
-    it.
+    roughly doubles the throughput and costs about 30 MiB. Use 0 to start the process at once, and ``None`` never to
+    start it.
     """
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
@@ -108,16 +108,16 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The time limit for connecting, unless the URL has a ``connect_timeout``."""
     answer_timeout_s: float = 8.0
     """The time limit for getting a connection, and for one statement. The connection of a statement that times out is
-    discarded. Keep it below `WriterSettings.append_timeout_s`, so that the writer continues on a new connection.
+    discarded. Keep it below ``WriterSettings.append_timeout_s``, so that the writer continues on a new connection.
     """
     long_timeout_s: float = 3600.0
     """The time limit for a migration, and for a query on projection tables that the server is still working on."""
     lock_timeout_s: float = 4.0
     """How long the server waits for a lock, such as that of a shard whose last append waits for a standby. Keep it
-    below `answer_timeout_s`, so that a timeout proves that nothing was stored.
+    below ``answer_timeout_s``, so that a timeout proves that nothing was stored.
     """
     waiting_max: int = 10_000
-    """The maximum number of statements that wait for a connection. Further statements get `JournalUnavailable`."""
+    """The maximum number of statements that wait for a connection. Further statements get ``JournalUnavailable``."""
     payload_max_bytes: int = 1 << 20
     """The maximum size of a record's payload, metadata or outcome. A large record delays the records behind it."""
     replay_max_bytes: int = 4 << 20

@@ -1,4 +1,4 @@
-"""The standby requirement of a journal, as nodes and the command line see it. ``postgres.standby`` enforces it."""
+"""Watches whether a journal has the standby that it requires. ``postgres.standby`` enforces the requirement."""
 
 from __future__ import annotations
 
@@ -12,24 +12,23 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.parts import Standby, parts_of
 from actorkit.journal.records import StandbyState
 
-__all__ = ["StandbyState", "StandbyStore", "StandbyWatch"]
+__all__ = ["StandbyWatch"]
 
 _log = structlog.get_logger("actorkit.journal")
 
-StandbyStore = Standby
 _POLL_S: Final = 1.0
 _POLL_WHILE_MISSING_S: Final = 0.25
 
 
 class StandbyWatch:
-    """Keeps ``state`` current for readiness and metrics. No write depends on it."""
+    """Polls a store's standby state for readiness and metrics. No write depends on the result."""
 
     def __init__(self) -> None:
         self.state = StandbyState()
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, store: object) -> None:
-        """Reads the state, and then polls it. Does nothing for a store that cannot have standbys."""
+        """Read the state once, and start polling it. Does nothing for a store that cannot have standbys."""
         if (standby := parts_of(store).standby) is not None:
             await self._read(standby)
             self._task = asyncio.create_task(self._poll(standby), name="actorkit.standby")

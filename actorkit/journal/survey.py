@@ -1,9 +1,11 @@
-"""Survey: reads all that a journal has, once, and says what is wrong with it.
+"""Checks a whole journal for corruption, for ``actorkit journal verify``.
 
-What cannot be is that positions of a shard or events of a stream are missing, doubled or out of order, that an older
-owner has written after a newer one, that time goes back within a stream, or that an event is no MessagePack. Positions
-that retention has removed are not missing. Nodes may run meanwhile: what they add is not looked at. Memory: some 100
-bytes for each entity of one shard.
+It reports positions of a shard or events of a stream that are missing, duplicated or out of order, records written
+under an older epoch after a newer one, time that goes back within a stream, and data that is not MessagePack. Positions
+that retention has removed are not missing.
+
+Nodes may run meanwhile; records that they add are not checked. The check needs about 100 bytes of memory for each
+entity of one shard.
 """
 
 from __future__ import annotations
@@ -30,11 +32,11 @@ _ATTEMPTS: Final = 4
 _BACKOFF_FIRST_S: Final = 0.25
 _BACKOFF_MAX_S: Final = 1.0
 FAULTS_MAX: Final = 1_000
-"""The most faults that are reported; a journal that is damaged all over has one for each record."""
+"""The maximum number of reported faults. A badly corrupted journal would have one for each record."""
 
 
 class Survey(msgspec.Struct):
-    """The number of records in a journal, and its faults."""
+    """The result of checking a journal: the number of its records, and its faults."""
 
     records: int = 0
     faults: list[str] = []
@@ -49,10 +51,10 @@ class _SurveyedStream:
 
 
 async def survey(store: Store, progress: Callable[[str, int, int], None]) -> Survey:
-    """Surveys a journal. ``progress`` is told the task, the amount done and the total.
+    """Check a journal for corruption, and call ``progress`` with the stage, the amount done and the total.
 
-    Data that is too damaged to read, such as a missing archive segment, is a fault that ends its shard's survey. A read
-    that fails temporarily is retried a few times. Other errors of the store are raised.
+    Data that is too damaged to read, such as a missing archive segment, is a fault that ends the check of its shard. A
+    read that fails temporarily is retried a few times. Other errors of the store are raised.
     """
     found = Survey()
     shards = await _retried(store.status)
@@ -82,7 +84,7 @@ async def _retried(read: Callable[[], Awaitable[_T]]) -> _T:
 
 
 async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
-    """A record after the head is new only if the head has moved since."""
+    """Report a record beyond the shard's head, unless the head has advanced since the check began."""
     if later := await _retried(partial(store.read_log, shard.shard, after=shard.head, limit=1)):
         (now,) = await _retried(partial(store.status, [shard.shard]))
         if later[0].position > now.head:
@@ -90,7 +92,7 @@ async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
 
 
 async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> AsyncIterator[int]:
-    """Yields the position that it has reached after each page."""
+    """Check one shard's log, and yield the position reached after each page."""
     gapless = store.capabilities.gapless_positions
     position, epoch = 0, 0
     streams: dict[str, _SurveyedStream] = {}
@@ -128,7 +130,7 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
 
 
 async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream]) -> None:
-    """Lets a record follow missing events if an origin makes them needless, or if it has been removed too by now."""
+    """Accept missing events before a record if a stream start supersedes them, or the record was removed meanwhile."""
     if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
         return
     if await _retried(partial(newest_origin, store, record.stream, None, None)) < record.sequence:
@@ -144,7 +146,7 @@ def _add(found: Survey, fault: str) -> None:
 
 
 def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
-    """Says what is wrong with a record."""
+    """Yield the faults of a record, and advance its stream's entry in ``streams``."""
     if record.outcome and (why := _unreadable(record.outcome)):
         yield f"its stored outcome cannot be read: {why}"
     if record.metadata and (why := _unreadable(record.metadata)):
@@ -162,7 +164,7 @@ def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterato
 
 
 def _unreadable(stored: bytes) -> str:
-    """Why the bytes are not MessagePack, or an empty text."""
+    """Return why the bytes are not MessagePack, or an empty string if they are."""
     try:
         msgspec.msgpack.decode(stored)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

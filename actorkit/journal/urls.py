@@ -32,7 +32,7 @@ def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
     """Create the store for a journal URL, without opening it.
 
     Args:
-        url: A `memory://`, `sqlite://` or `postgresql://` URL, or a libpq connection string.
+        url: A ``memory://``, ``sqlite://`` or ``postgresql://`` URL, or a libpq connection string.
         clock: Deprecated, and ignored.
 
     Returns:

@@ -1,4 +1,4 @@
-"""Measures what takes the space in a journal, and what archiving or retention would free.
+"""Measures the space that each entity type takes in a journal, and how much archiving or retention would free.
 
 It reads every record in the database, but none in the archive: the index has the totals of each segment. Nodes may run
 meanwhile. It needs about 200 bytes of memory for each entity of one shard, and 100 for each old finished run.
@@ -28,7 +28,7 @@ class TypeUsage(msgspec.Struct):
     entities: int = 0
     """The number of entities or runs."""
     events: int = 0
-    """Including archived events, like ``content_bytes``, which is the size of their payloads."""
+    """The number of events, including archived ones. ``content_bytes`` is the size of their payloads."""
     content_bytes: int = 0
     first_us: int = 0
     last_us: int = 0
@@ -53,7 +53,7 @@ class Usage(msgspec.Struct):
     """The space that a journal takes."""
 
     records: int = 0
-    """Including archived records."""
+    """The number of records, including archived ones."""
     types: dict[str, TypeUsage] = {}
     tables: dict[str, int] = {}
     """The bytes on disk of each table, with its indexes."""
@@ -72,7 +72,7 @@ async def measure_usage(
     progress: Callable[[str, int, int], None],
     now: datetime | None = None,
 ) -> Usage:
-    """Measures a SQLite or PostgreSQL journal. The savings are those of archiving or keeping runs for this age."""
+    """Measure a SQLite or PostgreSQL journal, and the space that archiving or retention after ``older_than`` frees."""
     index, now = archive_of(store).index, now or datetime.now(UTC)
     usage = Usage(tables=dict(await index.table_sizes()))
     boundaries = await _count_archive(store, usage)
@@ -92,7 +92,7 @@ async def measure_usage(
 
 
 async def _count_archive(store: Store, usage: Usage) -> dict[int, int]:
-    """Adds the totals of the segments, and returns each shard's last archived position."""
+    """Add the totals of the archive's segments to ``usage``, and return each shard's last archived position."""
     boundaries: dict[int, int] = {}
     async for segment in segments_of(store):
         if usage.archive is None:
@@ -112,7 +112,7 @@ async def _count_archive(store: Store, usage: Usage) -> dict[int, int]:
 
 
 async def _old_runs(store: Store, usage: Usage, finished_phases: Collection[str], until_us: int) -> set[int]:
-    """Marks the workflows, and returns the hashes of the runs that had finished by this time."""
+    """Mark the workflow types in ``usage``, and return the hashes of the runs that had finished by ``until_us``."""
     expired: set[int] = set()
     for type, phase in await store.count_runs():
         usage.of(type).workflow = True
@@ -137,7 +137,7 @@ class _ShardTally:
         self._expired = expired
         self._is_old = True
         self._staying: dict[str, list[tuple[int, int]]] = {}
-        """For each stream: position and freed size of its newest event and its newest keyed record, which both stay."""
+        """The position and size of each stream's newest event and newest keyed record. Archiving frees neither."""
 
     def add(self, record: Recorded) -> None:
         each, size_bytes = self._usage.of(record.stream), record_bytes(record)

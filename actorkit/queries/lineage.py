@@ -15,8 +15,9 @@ import msgspec
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
-from actorkit.journal.browsing import PendingRow, browser_of, last_sequence
+from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.records import PendingRow
 from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import TraceEvent, TraceNode, stored_node, unhandled_nodes

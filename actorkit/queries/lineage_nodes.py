@@ -9,8 +9,8 @@ from typing import Any, Final, Literal
 import msgspec
 
 from actorkit.errors import EventError
-from actorkit.journal.browsing import PendingRow
 from actorkit.journal.protocols import Recorded, RefusedCall
+from actorkit.journal.records import PendingRow
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
 from actorkit.persistence.stream_starts import Deleted

@@ -8,8 +8,9 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from actorkit.journal.browsing import PendingRow, browser_of
+from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import RefusedCall, Store
+from actorkit.journal.records import PendingRow
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.queries.values import decoded, time_of
 

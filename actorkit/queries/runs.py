@@ -8,9 +8,10 @@ from typing import Final
 
 import msgspec
 
-from actorkit.journal.browsing import RunSearch, browser_of
+from actorkit.journal.browsing import browser_of
 from actorkit.journal.checks import INT64_MAX
 from actorkit.journal.protocols import RunEntry, Store
+from actorkit.journal.records import RunSearch
 from actorkit.queries.values import microseconds_of, time_of
 from actorkit.workflow.listing import ListedRun, RunListing
 

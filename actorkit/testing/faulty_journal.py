@@ -1,13 +1,13 @@
-"""A journal that fails when a test says so.
+"""A wrapper that injects faults into any store.
 
-``FaultyJournal`` wraps any store. Its ``faults`` are used up by the next appends, one each; ``on_append`` decides about
-every append by what is in the batch; ``on_read`` and ``on_save_snapshot`` raise in front of reads and snapshots::
+Each of the next batches consumes one entry of ``faults``. ``on_append`` chooses a fault by the content of a batch.
+``on_read`` and ``on_save_snapshot`` can fail the other operations, in every part of the store::
 
     journal = FaultyJournal(MemoryJournal())
     journal.faults.extend([None, BatchFault.UNCERTAIN_STORED])    # the second append from now loses its answer
     journal.on_append = lambda batch: BatchFault.UNAVAILABLE if any(a.shard == 3 for a in batch) else None
 
-Faults of one append in a batch (one shard fenced, one payload refused) are a ``Spoil``; the rest of the batch goes on.
+A ``Spoil`` fails single appends of a batch, as when one shard is fenced or one payload is refused.
 """
 
 from __future__ import annotations
@@ -34,26 +34,27 @@ __all__ = ["BatchFault", "FaultyJournal", "Spoil"]
 
 
 class BatchFault(enum.Enum):
-    """The faults that may happen to a whole batch."""
+    """The faults that can hit a whole batch."""
 
     UNCERTAIN_LOST = enum.auto()
-    """An I/O error or a full disk before anything was stored, which the store cannot tell from one after it."""
+    """The batch is not stored, but the store cannot know that, as after an I/O error or on a full disk."""
     UNCERTAIN_STORED = enum.auto()
-    """The batch is stored, but the answer is lost or a time-out."""
+    """The batch is stored, but the answer is lost or times out."""
     UNAVAILABLE = enum.auto()
-    """The store cannot be reached; surely nothing is stored."""
+    """The store cannot be reached, so the batch is certainly not stored."""
     FAILED = enum.auto()
-    """A sync failed: the batch is not stored, and from now on every call fails."""
+    """A sync failed. The batch is not stored, and every later call fails."""
     HANG = enum.auto()
-    """No answer until ``release_hung``; the batch is stored only then, however late that is."""
+    """The call hangs until ``release_hung``. The batch is stored then, however late that is."""
     HANG_LOST = enum.auto()
-    """No answer until ``release_hung``; the batch is never stored, and then says it is not sure."""
+    """The call hangs until ``release_hung``, and then raises ``AppendUncertain``. The batch is never stored."""
 
 
 class Spoil:
-    """Gives the appends that ``which`` picks this result instead of storing them; the rest of the batch goes on.
+    """A fault that gives ``result`` to the appends that ``which`` selects. The rest of the batch is stored.
 
-    With ``Refused`` that is a payload the store does not take, with ``Fenced`` a shard that was lost in mid-batch.
+    ``Refused`` imitates a payload that the store does not accept, and ``Fenced`` a shard that was lost during the
+    batch.
     """
 
     def __init__(self, which: Callable[[Append], bool], result: Refused | Fenced) -> None:
@@ -75,14 +76,18 @@ _REPORTED_AS: Final = {
 
 
 class FaultyJournal(ForwardingStore):
-    """A ``Store`` in front of another one. ``batches`` keeps what was appended, in the order it came."""
+    """A wrapper that injects faults into every part of the store ``inner``. ``batches`` records each batch in order."""
 
     def __init__(self, inner: Store) -> None:
         super().__init__(inner)
         self.faults: deque[AppendFault] = deque()
         self.on_append: Callable[[Sequence[Append]], AppendFault] | None = None
         self.on_read: Callable[[str], JournalError | None] | None = None
-        """Asked before every read and every call of a member with the method's name; what it returns is raised."""
+        """Called with the name of every operation except ``append``, before it runs. An error that it returns is
+        raised.
+
+        An operation of an optional part is named by its path, such as ``inbox.read_inbox`` or ``archive.index.blocks``.
+        """
         self.on_save_snapshot: Callable[[StoredSnapshot], JournalError | None] | None = None
         self.batches: list[Sequence[Append]] = []
         self.failed: JournalFailed | None = None
@@ -94,7 +99,7 @@ class FaultyJournal(ForwardingStore):
         return sum(not hold.done() for hold in self._hung)
 
     async def release_hung(self, count: int | None = None) -> None:
-        """Lets the oldest ``count`` hanging batches go on (all of them), and waits until they have."""
+        """Resume the oldest ``count`` hanging batches, or all of them, and give them time to finish."""
         waiting = [hold for hold in self._hung if not hold.done()]
         for hold in waiting[:count]:
             hold.set_result(None)
@@ -137,7 +142,7 @@ class FaultyJournal(ForwardingStore):
                 return await self._hang(batch, stored=fault is BatchFault.HANG)
 
     async def _hang(self, batch: Sequence[Append], *, stored: bool) -> list[AppendResult]:
-        """The batch goes on by itself, as a request does that has left: cancelling the caller does not recall it."""
+        """Hold a batch until ``release_hung``. As with a sent request, cancelling the caller does not stop it."""
         hold: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._hung.append(hold)
 

@@ -9,12 +9,12 @@ from inspect import iscoroutinefunction
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from actorkit.journal.parts import FLAT_NAMES, WRITES, OwnParts, StoreParts, parts_of
+from actorkit.journal.parts import FLAT_NAMES, OwnParts, StoreParts, parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, AppendResult, Presence
 from actorkit.journal.store import ComposedStore
 
-__all__ = ["WRITES", "ForwardingStore"]
+__all__ = ["ForwardingStore"]
 
 _FLAT_PARTS: Final = ("log", "outbox", "runs", "snapshots", "leases", "members", "schemas", "removals")
 """The parts whose operations have released flat names."""

@@ -12,9 +12,11 @@ import pytest
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.copying import copy_journal
+from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.faulty_journal import FaultyJournal
 from tests.support.postgres import PostgresServer
 
 SHARDS = 4
@@ -57,7 +59,7 @@ def urls(request: pytest.FixtureRequest, tmp_path: Path, postgres: PostgresServe
 
 @pytest.fixture
 async def source(urls: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> KeptStore:
-    monkeypatch.setattr("actorkit.journal.copying._ANNOUNCES_WITHIN_S", 0.5)
+    monkeypatch.setattr("actorkit.journal.copying._HEARTBEAT_WITHIN_S", 0.5)
     store = store_at(urls[0])
     await store.open(SHARDS)
     await take_shards(store, range(SHARDS), owner="me")
@@ -132,7 +134,7 @@ async def test_who_writes_while_it_is_copied_is_noticed(source: KeptStore, urls:
         if not starting:
             starting.append(asyncio.create_task(take_shards(source, [3], owner="n1")))
 
-    with pytest.raises(JournalUnavailable, match="was used while it was copied"):
+    with pytest.raises(JournalUnavailable, match="used.*copied"):
         await copy_journal(source, copy, in_use=False, progress=start)
     assert await copy_journal(source, copy, in_use=False, progress=ignored)
     await copy.close()
@@ -179,3 +181,19 @@ async def test_a_difference_is_found(source: KeptStore, urls: tuple[str, str]) -
         await copy_journal(source, copy, in_use=False, progress=spoil)
     await copy.close()
     await source.close()
+
+
+async def test_wrapped_stores_are_copied_and_a_memory_journal_is_rejected(tmp_path: Path) -> None:
+    source, target = (FaultyJournal(store_at(f"sqlite:///{tmp_path}/{name}.db")) for name in ("source", "copy"))
+    await source.open(SHARDS)
+    try:
+        await take_shards(source, range(SHARDS), owner="me")
+        await source.append([some_append(0)])
+        await source.depart("me")
+        with pytest.raises(ConfigurationError, match="MemoryJournal"):
+            await copy_journal(source, MemoryJournal(), in_use=False, progress=ignored)
+        assert await copy_journal(source, target, in_use=False, progress=ignored)
+        assert await target.read_log(0, after=0, limit=9) == await source.read_log(0, after=0, limit=9) != []
+    finally:
+        await source.close()
+        await target.close()

@@ -23,5 +23,5 @@ async def test_a_damaged_outcome_fails_one_call_and_is_reported(tmp_path):
             await system.get(Purse, "a").put.options(idempotency_key="k", deadline_s=5)(1)
         await system.get(Purse, "a").put(1)
         (fault,) = (await survey(system.store, lambda *_: None)).faults
-    assert "outcome cannot be read" in fault
+    assert "stored outcome" in fault
     assert fatal == []

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from actorkit.journal.copying import copy_journal
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import (
     ANY,
@@ -336,7 +337,7 @@ async def compare_contents(model: Model, store: Store) -> None:
             found = await store.find_key(stream, key, since_us=0)
             newest = [record for record in keyed if record[2] == key][-1:]
             assert ([(found.sequence, found.payload, found.key)] if found is not None else []) == newest
-            assert await store.find_keys([(stream, key, 0)]) == [found and found.outcome]
+            assert await parts_of(store).bulk.find_keys([(stream, key, 0)]) == [found and found.outcome]
 
 
 async def compare_runs(model: Model, store: Store) -> None:

@@ -79,14 +79,16 @@ async def test_an_unfinished_copy_is_neither_backed_up_nor_restored(file, tmp_pa
     restore = await cli("journal", "restore", f"sqlite:///{tmp_path}/other.db", str(file))
     for result in (backup, restore):
         assert result.exit_code == 1
-        assert "is an unfinished copy" in result.output
+        assert "unfinished copy" in result.output
     assert not (tmp_path / "other.db").exists()
 
 
 async def test_each_restore_keeps_the_former_file_and_has_new_epochs(file, tmp_path, monkeypatch):
     monkeypatch.setattr("time.strftime", lambda _: "the-same-second")
     url, backup, seen = f"sqlite:///{file}", str(tmp_path / "backup.db"), []
-    assert "It contains every command" in (await cli("journal", "backup", url, backup)).output
+    result = await cli("journal", "backup", url, backup)
+    assert result.exit_code == 0
+    assert "archive" not in result.stdout.replace(backup, "")
     for _ in range(3):
         seen.append(
             (
@@ -105,4 +107,4 @@ async def test_a_backup_says_that_it_lacks_the_archive(file, tmp_path):
         future = datetime.now(UTC) + timedelta(days=9)
         await archive_journal(system.store, to=tmp_path / "cold", older_than=timedelta(days=2), now=future)
     result = await cli("journal", "backup", f"sqlite:///{file}", str(tmp_path / "backup.db"))
-    assert f"also back up the archive at {tmp_path / 'cold'}" in result.output
+    assert str(tmp_path / "cold") in result.output

@@ -224,7 +224,7 @@ async def test_keep_deleted_removes_the_events_and_versions_keep_counting(journa
         history = [entry async for entry in read_history(system.store, "cleanup.draft/d", Draft.entity_type, after=0)]
         assert [(entry.version, entry.event) for entry in history] == [(events + 1, "actorkit.Deleted")]
         for past in ({"version": 1}, {"time_us": began_us + 10**9}):
-            with pytest.raises(ConfigurationError, match=f"Retention has removed .* version {events + 1} or a later"):
+            with pytest.raises(ConfigurationError, match=rf"Retention.*cleanup\.draft/d.*version {events + 1}\b"):
                 await system.state_at(Draft, "d", **past)
         assert (await system.state_at(Notebook, "n", version=1)).state.texts == ["old"]
     async with node(journal, clock) as system:
@@ -308,7 +308,7 @@ async def test_archived_events_and_outcomes_are_removed_too(database, tmp_path):
 
 @pytest.mark.parametrize("period", [7, timedelta(0), "7d"])
 def test_keep_deleted_must_be_a_period(period):
-    with pytest.raises(DeclarationError, match="Give a timedelta of at least one second"):
+    with pytest.raises(DeclarationError, match="Wrong.*keep_deleted=.*timedelta"):
 
         class Wrong(PersistentActor[Lines, Drafted], keep_deleted=period):
             pass

@@ -88,7 +88,7 @@ async def test_packing_waits_for_the_nodes_of_release_0_2_0(tmp_path):
     beating = asyncio.create_task(heartbeats())
     try:
         await store.use_feature("retention")
-        with pytest.raises(ConfigurationError, match=r"cannot use packing yet.*old#1"):
+        with pytest.raises(ConfigurationError, match=r"packing.*old#1"):
             await pack_gaps(store, {}, turn_on=True)
     finally:
         beating.cancel()
@@ -142,7 +142,7 @@ async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_ret
             assert process.ready, process.said
             async with ActorSystem(database.url, entities=[Notebook], owns=False) as system:
                 await until(lambda: [each.status for each in system.members] == [Status.UP] * 2)
-                with pytest.raises(ConfigurationError, match="cannot use packing yet"):
+                with pytest.raises(ConfigurationError, match="packing.*release"):
                     await pack_gaps(store, {}, turn_on=True)
         await pack_gaps(store, {}, turn_on=True)
     finally:

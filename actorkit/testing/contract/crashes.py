@@ -1,7 +1,7 @@
-"""Tests of what a crash leaves of a journal: the part of the contract for backends that are durable.
+"""The contract for durable stores: tests of the data that survives a crash.
 
-Subclass ``JournalCrashSpec`` beside ``JournalSpec``, and say what the store's place looks like after a crash at this
-very moment, as a store that has not been opened yet::
+Subclass ``JournalCrashSpec`` beside ``JournalSpec``. Its fixture ``crash`` returns an unopened store with the data that
+a crash at this very moment would leave::
 
     class TestMyCrashes(JournalCrashSpec):
         @pytest.fixture
@@ -16,8 +16,8 @@ very moment, as a store that has not been opened yet::
 
             return crash
 
-A crash may lose what was not acknowledged, or keep it, but never a part of a batch where the engine says that a batch
-is one transaction, and never a part of one append.
+A crash may lose or keep a batch that was not acknowledged. It must never keep a part of one append, nor a part of a
+batch if the store declares ``multi_stream_atomic``.
 """
 
 from __future__ import annotations
@@ -58,14 +58,14 @@ SUCCESSOR = "node-1#b"
 
 
 def message(number: int) -> Settlement:
-    """Names the message that the first stream sends to the last one in a batch."""
+    """Return the settlement of the message that the first stream sends to the last one in a batch."""
     return Settlement("pool/0", 2 * (number + 1) << 12)
 
 
 def batch(number: int) -> list[Append]:
-    """Something for each shard: two events and a message, an outcome alone, one event that settles the last message.
+    """Build a batch for three shards: two events and a message, an outcome, and an event that acknowledges a message.
 
-    Also a reminder and a note of a run, which the next batch replaces.
+    The batch also sets a reminder and a run's row, which the next batch replaces.
     """
     first = some_append(2 * number, b"1", b"2", stream="pool/0", shard=0, key=f"k{number}", outcome=b"done")
     last = some_append(number, b"x" * 10_000, stream="pool/2", shard=2)
@@ -81,8 +81,8 @@ def batch(number: int) -> list[Append]:
     ]
 
 
-async def owed_after(store: Store, batches: int) -> bool:
-    """True if the messages, reminders and runs are those that so many batches leave."""
+async def outbox_and_runs_match(store: Store, batches: int) -> bool:
+    """Return whether the messages, reminders and runs are the ones that this number of batches leaves."""
     there = await store.unsettled([message(number) for number in range(BATCHES)])
     page = await store.read_due([0], until_us=1000, limit=10, skip=())
     reminders = [item.at_us for item in page.items if not item.lane]
@@ -96,7 +96,7 @@ async def logs_of(store: Store) -> list[list[Recorded]]:
 
 @pytest.mark.asyncio
 class JournalCrashSpec(StoreSpec):
-    """The crash tests that every durable `Store` must pass. Subclass it and define the fixtures `make` and `crash`."""
+    """The crash tests for a durable ``Store``. Subclass this, and define the fixtures ``make`` and ``crash``."""
 
     @pytest.fixture
     def crash(self) -> CrashStore:
@@ -112,7 +112,7 @@ class JournalCrashSpec(StoreSpec):
         await left.open(None)
         assert left.shards == SHARDS
         assert await logs_of(left) == before
-        assert await owed_after(left, BATCHES)
+        assert await outbox_and_runs_match(left, BATCHES)
         assert (await left.read_forms()).releases == {"digest": 1}
         assert [snapshot.payload for snapshot in await left.load_snapshots("pool/0")] == [b"state"]
         found = await left.find_key("pool/0", "k3", since_us=0)
@@ -148,22 +148,22 @@ class JournalCrashSpec(StoreSpec):
         writing = asyncio.create_task(write())
         await asyncio.wait([writing], timeout=after_s)
         told = len(acknowledged)
-        # Whoever was writing dies, too; what has left goes on by itself.
+        # The writer dies too, but a request that it has already sent may still be stored.
         writing.cancel()
         left = await crash(store)
         await left.open(None)
         kept = self._check(await logs_of(left), atomic=left.capabilities.multi_stream_atomic)
         assert kept >= told, f"{told} batches were acknowledged, {kept} are left"
         if left.capabilities.multi_stream_atomic:
-            assert await owed_after(left, kept), "messages, reminders or runs are not those of the logs"
+            assert await outbox_and_runs_match(left, kept), "messages, reminders or runs are not those of the logs"
         with suppress(asyncio.CancelledError, JournalError):
             await writing
-        await self._goes_on(left, kept)
+        await self._successor_continues(left, kept)
         await left.close()
 
     @staticmethod
     def _check(logs: Sequence[Sequence[Recorded]], *, atomic: bool) -> int:
-        """Checks that the logs hold the first batches, and nothing else; returns how many."""
+        """Check that the logs hold the first batches and nothing else, and return the number of those batches."""
         for log in logs:
             assert [record.position for record in log] == list(range(1, len(log) + 1))
         assert [record.sequence for record in logs[0]] == list(range(1, len(logs[0]) + 1))
@@ -174,8 +174,8 @@ class JournalCrashSpec(StoreSpec):
         return min(counts)
 
     @staticmethod
-    async def _goes_on(left: Store, kept: int) -> None:
-        """A successor takes over and writes where the crash has left off."""
+    async def _successor_continues(left: Store, kept: int) -> None:
+        """Check that a successor can take over, and append where the crash left off."""
         await left.depart(OWNER)
         await left.announce(SUCCESSOR, b"", joins=True)
         acquired = await left.acquire([2], owner=SUCCESSOR)

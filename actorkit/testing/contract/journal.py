@@ -60,12 +60,12 @@ PAYLOADS = (
     b"\xc3\x28",
     b"\x00a",
 )
-"""Every byte, nothing at all, and what is no text."""
+"""Awkward payloads: every single byte, empty ones, and bytes that are not UTF-8."""
 
 
 @pytest.mark.asyncio
 class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, SharedSpec):
-    """The tests that every `Store` must pass. Subclass it and define the fixture `make`."""
+    """The tests that every ``Store`` must pass. Subclass it and define the fixture ``make``."""
 
     # ------------------------------------------------------------------------------------------------------- opening
 

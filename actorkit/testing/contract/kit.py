@@ -1,4 +1,4 @@
-"""The common parts of the specs of journals: fixtures, and appends to try."""
+"""The fixtures and the sample appends that the contract's test classes share."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from actorkit.journal.protocols import (
 __all__ = ["OWNER", "SHARDS", "MakeStore", "StoreSpec", "outcome_of", "owing", "some_append", "take_shards"]
 
 MakeStore: TypeAlias = Callable[[], Store]
-"""Makes a store that is not open yet. Each call within one test must give a store over the same data."""
+"""A function that creates a store without opening it. All stores of one test must share the same data."""
 SHARDS: Final = 4
 OWNER: Final = "node-1#a"
 
@@ -41,9 +41,9 @@ def some_append(
     outcome: bytes | None = None,
     forms: tuple[EventForm, ...] = (),
 ) -> Append:
-    """Builds an `Append` for tests, with one event for each of the `payloads`, or one default event.
+    """Build an ``Append`` for tests, with one event for each of the ``payloads``, or one default event.
 
-    The other arguments set the fields of the same names. The default time grows with `expected`.
+    The other arguments set the fields of the same names. The default time grows with ``expected``.
     """
     return Append(
         shard=shard,
@@ -62,7 +62,7 @@ def some_append(
 def outcome_of(
     expected: int, outcome: bytes, *, key: str, stream: str = "pool/a", shard: int = 0, epoch: int = 1, time_us: int = 0
 ) -> Append:
-    """Builds an `Append` that stores an `outcome` and no events. The arguments set the fields of the same names."""
+    """Build an ``Append`` that stores an ``outcome`` and no events. The arguments set the fields of the same names."""
     return Append(
         shard=shard,
         epoch=epoch,
@@ -89,7 +89,7 @@ def owing(
     settles: Settlement | None = None,
     lanes: tuple[Lane, ...] = (),
 ) -> Append:
-    """Builds an `Append` that changes only the outbox. The arguments set the fields of the same names."""
+    """Build an ``Append`` that changes only the outbox. The arguments set the fields of the same names."""
     return Append(
         shard=shard,
         epoch=epoch,
@@ -107,13 +107,13 @@ def owing(
 
 
 async def take_shards(store: Store, shards: Sequence[int], *, owner: str = OWNER) -> list[Acquired | Held]:
-    """Makes `owner` a member of `store` if necessary, acquires `shards` for it, and returns the results."""
+    """Make ``owner`` a member of ``store`` if necessary, acquire ``shards`` for it, and return the results."""
     await store.announce(owner, b"", joins=True)
     return await store.acquire(shards, owner=owner)
 
 
 class StoreSpec:
-    """The base class of the store test suites. Subclasses define the fixture `make`."""
+    """The base class of the store test suites. Subclasses define the fixture ``make``."""
 
     @pytest.fixture
     def make(self) -> MakeStore:

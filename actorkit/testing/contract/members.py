@@ -1,4 +1,4 @@
-"""The part of the contract of a journal that is about its members, and who of them owns which shard."""
+"""The contract of cluster membership and shard ownership, as tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ OTHER = "node-2#b"
 
 @pytest.mark.asyncio
 class MemberSpec(StoreSpec):
-    """Tests of what every ``MemberStore`` does. ``JournalSpec`` has these tests, too."""
+    """The tests that every ``MemberStore`` must pass. ``JournalSpec`` includes them."""
 
     async def test_members_are_told_of_each_other_in_the_order_of_joining(self, store: Store) -> None:
         large = b"\x00\xff" * 40_000
@@ -62,7 +62,7 @@ class MemberSpec(StoreSpec):
         assert await store.acquire([0, 1], owner=OWNER) == [Held(0, 1, ""), Held(1, 1, "")]
 
     async def test_the_epoch_still_fences_when_its_owner_is_gone(self, store: Store) -> None:
-        """Nobody has taken the shard yet, so what was under way is still in order."""
+        """No member has acquired the shard yet, so appends that were in flight are still valid."""
         await store.depart(OWNER)
         assert await store.append([some_append(0)]) == [Appended(1)]
         await store.announce(OTHER, b"", joins=True)
@@ -70,7 +70,7 @@ class MemberSpec(StoreSpec):
         assert await store.append([some_append(1)]) == [Fenced(2)]
 
     async def test_a_member_that_comes_again_has_none_of_its_shards(self, store: Store) -> None:
-        """A new life of a member knows nothing of the former one's shards."""
+        """A new incarnation of a member does not own the previous one's shards."""
         await store.depart(OWNER)
         await store.announce("node-1#c", b"", joins=True)
         assert {status.owner for status in await store.status()} == {""}

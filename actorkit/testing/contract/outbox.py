@@ -1,4 +1,4 @@
-"""The contract of messages, lanes and reminders, as tests. ``JournalSpec`` includes it."""
+"""The contract of messages, channels and reminders, as tests. ``JournalSpec`` includes it."""
 
 from __future__ import annotations
 
@@ -34,24 +34,24 @@ FIRST = 1 << 12
 
 
 def sending(expected: int, *calls: bytes, to: str = B, stream: str = A, shard: int = 0) -> Append:
-    """An event, and messages to one target."""
+    """Build an append with one event, and messages to one target."""
     append = some_append(expected, stream=stream, shard=shard)
     return msgspec.structs.replace(append, sends=tuple(Sending(to, call) for call in calls))
 
 
 def settling(expected: int, settles: Settlement, *payloads: bytes, stream: str = B, shard: int = 1) -> Append:
-    """Events of the receiver, and what it handles."""
+    """Build an append of the receiver that acknowledges a message or reminder."""
     return msgspec.structs.replace(some_append(expected, *payloads, stream=stream, shard=shard), settles=settles)
 
 
 async def due(store: Store, until_us: int = 1_000_000, *, limit: int = 100) -> list[Due]:
-    """All that is due in any shard."""
+    """Read the channels and reminders that are due in any shard."""
     page = await store.read_due(range(SHARDS), until_us=until_us, limit=limit, skip=())
     return sorted(page.items, key=lambda item: (item.stream, item.lane, item.name))
 
 
 async def everything(store: Store) -> tuple[list[list[Recorded]], DuePage, list[RefusedCall]]:
-    """All that an append may change."""
+    """Read all stored data that an append can change."""
     logs = [await store.read_log(shard, after=0, limit=1000) for shard in range(SHARDS)]
     page = await store.read_due(range(SHARDS), until_us=1 << 60, limit=1000, skip=())
     return logs, page, await store.read_refused(after=0, limit=1000)
@@ -59,7 +59,7 @@ async def everything(store: Store) -> tuple[list[list[Recorded]], DuePage, list[
 
 @pytest.mark.asyncio
 class DueSpec(StoreSpec):
-    """Tests of what every ``Store`` does with what streams owe."""
+    """The tests of the outbox that every ``Store`` must pass."""
 
     # ------------------------------------------------------------------------------------------------------- messages
 
@@ -73,7 +73,7 @@ class DueSpec(StoreSpec):
         assert await due(store) == [Due(0, A, B, lane=True, at_us=101, tries=0, calls=calls)]
 
     async def test_an_append_is_told_whether_anything_waits_before_its_messages(self, store: Store) -> None:
-        """Messages with none before them are delivered at once: after a wrong answer they would overtake others."""
+        """The first message of a channel is delivered at once, so a wrong answer would let it overtake others."""
         assert await store.append([sending(0, b"1"), sending(1, b"2")]) == [
             Appended(1, first_in_lanes=True),
             Appended(2),
@@ -99,7 +99,7 @@ class DueSpec(StoreSpec):
             (C, ((FIRST | 1, b"2"),)),
         ]
         assert await store.streams("pool", after="", limit=9) == [A]
-        # With an outcome they are one record together.
+        # Messages and an outcome share one record.
         assert await store.append([owing(expected=1, sends=sends, outcome=b"done")]) == [Appended(3)]
 
     async def test_reminders_settlements_and_lanes_alone_leave_no_record(self, store: Store) -> None:
@@ -315,7 +315,7 @@ class DueSpec(StoreSpec):
         assert (await due(store))[0] == Due(0, A, B, lane=True, at_us=103, tries=0, calls=((4 << 12, b"4"),))
 
     async def test_lanes_within_a_batch(self, store: Store) -> None:
-        """Each append finds lanes as the one before it has left them."""
+        """Each append of a batch sees the channels as the previous append left them."""
         later = owing(lanes=(Lane(B, 900, 1),))
         await store.append([sending(0, b"1"), later])
         await store.append([settling(0, Settlement(A, FIRST)), later, sending(1, b"2")])

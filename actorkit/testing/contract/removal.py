@@ -1,4 +1,4 @@
-"""The contract of origins and of the removal of records, as tests. Only a ``RemovalStore`` has to meet it."""
+"""The contract of stream starts and of the removal of records, as tests. Only a ``RemovalStore`` has to meet it."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def _due(store: Store) -> set[tuple[str, str]]:
 
 
 class RemovalSpec(StoreSpec):
-    """Subclass it beside ``JournalSpec`` if the store supports deletion and retention."""
+    """The tests of deletion and retention. Subclass this beside ``JournalSpec`` if the store supports them."""
 
     @pytest.mark.asyncio
     @pytest.mark.parametrize("one_batch", [False, True])

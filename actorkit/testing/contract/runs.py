@@ -30,7 +30,7 @@ WAITING = RunNote("waiting", active=False, step="Approval")
 
 
 def noting(run: RunNote, *, stream: str = A, shard: int = 0, time_us: int = 100) -> Append:
-    """A note alone."""
+    """Build an append that changes only the run's row."""
     return msgspec.structs.replace(owing(stream=stream, shard=shard, time_us=time_us), run=run)
 
 
@@ -39,14 +39,14 @@ def entry(run: RunNote, begun_us: int, changed_us: int, *, stream: str = A) -> R
 
 
 async def runs(store: Store, *phases: str) -> list[RunEntry]:
-    """The transfers in these phases, or in all of those above."""
+    """Read the runs of the workflow ``transfer`` in these phases, by default in all that the tests use."""
     phases = phases or ("running", "held", "waiting")
     return [run for phase in phases for run in await store.read_runs("transfer", phase, limit=10_000)]
 
 
 @pytest.mark.asyncio
 class RunSpec(StoreSpec):
-    """Tests of what every ``Store`` does with the table of runs."""
+    """The tests of the table of runs that every ``Store`` must pass."""
 
     async def test_an_append_writes_what_it_says_of_its_run(self, store: Store) -> None:
         assert await store.count_runs() == {}

@@ -1,7 +1,7 @@
 """The contract of a journal that several processes have open, as tests. ``JournalSpec`` includes it.
 
-One store alone cannot show that the fence holds: it may simply remember which epochs it has given. So here two stores
-are open on one place, and their calls overlap.
+One store alone cannot show that fencing works, because it may simply remember the epochs that it has granted. So these
+tests open two stores on the same data, and overlap their calls.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ _ROUNDS = 25
 
 @pytest.mark.asyncio
 class SharedSpec(StoreSpec):
-    """Tests of what every ``Store`` does that more than one process may open."""
+    """The tests that a ``Store`` must pass if several processes may open it."""
 
     @pytest_asyncio.fixture
     async def other(self, make: MakeStore, store: Store) -> AsyncIterator[Store]:
-        """Another store on the place of ``store``, as another process would have it."""
+        """A second store on the same data as ``store``, as another process would open it."""
         if not store.capabilities.multi_process:
             pytest.skip("not durable, so that only one process may open it")
         other = make()
@@ -54,7 +54,7 @@ class SharedSpec(StoreSpec):
         numbers = {each.member: each.number for each in everybody}
         assert len(set(numbers.values())) == len(numbers)
         for name, members in zip(names, seen, strict=True):
-            # Whoever is not the first one to join knows all that have joined before.
+            # Each member sees all members that joined before it.
             before = {each for each, number in numbers.items() if number <= numbers[name]}
             assert before <= {each.member for each in members}, f"{name} was not told of all that were there"
         again = await asyncio.gather(
@@ -74,7 +74,7 @@ class SharedSpec(StoreSpec):
             assert [[each.member for each in members] for members in left] == [[OWNER, "node-2#b", "node-3#c"]] * 2
 
     async def test_of_two_members_that_say_each_other_is_gone_one_stays(self, store: Store, other: Store) -> None:
-        """Members do so when both have stood still, and go on at the same moment."""
+        """Two members report each other as gone when both have stalled, and resume at the same moment."""
         for number in range(_ROUNDS):
             first, second = f"first-{number}", f"second-{number}"
             for name in (first, second):
@@ -110,7 +110,7 @@ class SharedSpec(StoreSpec):
         assert await store.append([some_append(2), some_append(2, epoch=2)]) == [Fenced(2), Appended(3)]
 
     async def test_an_append_that_comes_alone_is_fenced_too(self, store: Store, other: Store) -> None:
-        """An engine may store it by a shorter way."""
+        """An engine may have a faster path for a batch of one append."""
         for n in range(3):
             assert await store.append([some_append(n)]) == [Appended(n + 1)]
         await store.release({0: 1}, owner=OWNER)
@@ -128,7 +128,7 @@ class SharedSpec(StoreSpec):
     async def test_nothing_is_stored_under_an_old_epoch_after_the_new_one_was_given(
         self, store: Store, other: Store
     ) -> None:
-        """The successor reads when it has its epoch, so what comes later would be lost to it."""
+        """The successor reads as soon as it has its epoch, so it would miss anything that was stored later."""
         stores, epoch, sequence = (store, other), 1, 0
         for number in range(_ROUNDS):
             old, new = stores[number % 2], stores[1 - number % 2]
@@ -146,7 +146,7 @@ class SharedSpec(StoreSpec):
             epoch, sequence = acquired.epoch, acquired.head
 
     async def test_two_processes_under_one_epoch_build_on_each_other(self, store: Store, other: Store) -> None:
-        """Nobody should do that, but who does breaks nothing."""
+        """Two processes should never share an epoch, but if they do, the log stays consistent."""
 
         async def write(store: Store, stream: str) -> None:
             for number in range(_ROUNDS):
@@ -158,15 +158,15 @@ class SharedSpec(StoreSpec):
         assert [record.position for record in log] == list(range(1, 2 * _ROUNDS + 1))
         assert await store.append([some_append(0, stream="pool/b")]) == [Conflict(_ROUNDS)]
         assert await other.append([some_append(_ROUNDS, stream="pool/a")]) == [Appended(2 * _ROUNDS + 1)]
-        # Each has just written the stream itself, and must not go by what it remembers of that.
+        # Each store has just written the stream itself, and must not trust its cached sequence.
         for more, writer in enumerate((store, other, store), 1):
             assert await writer.append([some_append(_ROUNDS + more)]) == [Appended(2 * _ROUNDS + 1 + more)]
-        # Nor where it learns by another stream that the shard has gone on.
+        # The same holds when the store learns through another stream that the shard has advanced.
         both = await other.append([some_append(_ROUNDS + 4), some_append(0, stream="pool/new")])
         assert both == [Appended(2 * _ROUNDS + 5), Appended(2 * _ROUNDS + 6)]
 
     async def test_messages_between_processes_are_all_delivered_once(self, store: Store, other: Store) -> None:
-        """The lane empties while the sender puts something into it: no message may be left without one."""
+        """The receiver empties the channel while the sender adds to it. No message may be left without a channel."""
 
         async def send() -> None:
             for number in range(_ROUNDS):

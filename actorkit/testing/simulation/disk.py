@@ -1,8 +1,8 @@
-"""The content of a simulated store: its writes, in order, and what they amount to.
+"""The content of a simulated store: its writes in order, and the state that results from them.
 
-The list of writes is the disk. A crash cuts its unsynced end, a restore of an older copy cuts more, and what the store
-then says is found by doing the remaining writes again. Each write is one transaction: a torn one is dropped as a whole,
-as every engine's recovery does.
+The list of writes is the disk. A crash cuts off its unsynced end, and a restore cuts off more. The state is then
+rebuilt by replaying the remaining writes. Each write is one transaction, so a torn write is dropped as a whole, as in
+every engine's recovery.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Write(NamedTuple):
-    """One transaction: a method of the store that changes it."""
+    """One transaction: a call of a store method that changes stored data."""
 
     method: str
     args: tuple[Any, ...]
@@ -29,7 +29,7 @@ class Write(NamedTuple):
 
 
 class _Engine(MemoryJournal):
-    """The memory journal, whose refusals can be switched off: to see whether the checkers notice."""
+    """A memory journal whose checks can be switched off, to test that the checkers notice."""
 
     def __init__(self, *, fence: bool, expect: bool, settle: bool, payload_max_bytes: int) -> None:
         super().__init__(payload_max_bytes=payload_max_bytes)
@@ -52,13 +52,13 @@ class _Engine(MemoryJournal):
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         if self._expect:
             return await super().read_stream(stream, after=after, limit=limit)
-        # Sequences may be anything then, and are what a table without the constraint would give.
+        # Without the check, sequences may repeat or be out of order, as in a table that lacks the constraint.
         events = await super().read_stream(stream, after=0, limit=1 << 60)
         return sorted((event for event in events if event.sequence > after), key=lambda event: event.sequence)[:limit]
 
 
 class Disk:
-    """The writes, and the engine that has done them."""
+    """The list of a store's writes, and an engine that has applied them."""
 
     def __init__(
         self, *, fence: bool = True, expect: bool = True, settle: bool = True, payload_max_bytes: int = 1 << 20
@@ -70,7 +70,7 @@ class Disk:
         self._writes: list[Write] = []
         self._synced = 0
         self.generation = 1
-        """Raised whenever an older copy takes the place of this one."""
+        """A number that increases with each restore."""
         self._engine: _Engine
         self._replay()
 
@@ -97,12 +97,12 @@ class Disk:
 
     @property
     def store(self) -> Store:
-        """The stored data, for whoever judges it afterwards; it answers without waiting."""
+        """The stored data, for checkers to read. Its methods answer without waiting."""
         return self._engine
 
     @property
     def length(self) -> int:
-        """The number of writes: a place to ``restore``."""
+        """The number of writes so far, which can be passed to ``restore`` later."""
         return len(self._writes)
 
     @property
@@ -111,8 +111,10 @@ class Disk:
         return len(self._writes) - self._synced
 
     def write(self, write: Write) -> Any:
-        """Does it; others see it, and a crash may take it away until ``sync``. Raises what the store's method raises,
-        and then nothing is written."""
+        """Apply a write. It is visible at once, but a crash may lose it until ``sync``.
+
+        If the store's method raises an error, nothing is written.
+        """
         result = self._do(write)
         self._writes.append(write)
         return result
@@ -124,20 +126,20 @@ class Disk:
         return self._do(Write(method, args, options))
 
     def crash(self, keep: int) -> None:
-        """Loses the writes that were not synced, except for the oldest ``keep``."""
+        """Lose the writes that were not synced, except for the oldest ``keep``."""
         del self._writes[self._synced + keep :]
         self.sync()
         self._replay()
 
     def restore(self, length: int) -> None:
-        """Goes back to an older copy: what came after its first ``length`` writes is gone."""
+        """Restore a backup, by dropping everything after the first ``length`` writes."""
         del self._writes[max(1, length) :]
         self.generation += 1
         self.sync()
         self._replay()
 
     def corrupt_snapshots(self, *, part: float) -> int:
-        """Flips a bit in each stored snapshot, ``part`` of the way through it; says in how many."""
+        """Flip a bit in each stored snapshot, the fraction ``part`` into it. Return the number of snapshots."""
         found = 0
         for place, write in enumerate(self._writes):
             if write.method == "save_snapshot":
@@ -156,7 +158,7 @@ def _flipped(snapshot: StoredSnapshot, part: float) -> StoredSnapshot:
 
 
 def _now(coroutine: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that never waits."""
+    """Run a coroutine that never waits, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as done:

@@ -1,11 +1,11 @@
-"""SimulatedStore: a journal store on a machine of its own, with all that goes wrong there and on the way.
+"""A simulated database server, with the faults of its disk and of the network on the way to it.
 
-A request travels, waits in line if it writes, is written, synced and answered; each step takes time drawn from
-the seed, and at each step it may come to grief. What is acknowledged has been synced, unless ``StoreSettings.sync``
-says otherwise: that, ``fence``, ``expect`` and ``settle`` are there to check that the checkers notice.
+A request travels to the server, queues if it is a write, and is written, synced and answered. Each step takes a time
+drawn from the seed, and may fail. An acknowledged write has been synced, unless ``StoreSettings.sync`` is false. That
+switch, ``fence``, ``expect`` and ``settle`` break guarantees on purpose, to test that the checkers notice.
 
-Every node has a ``StoreConnection`` of its own, which is what it takes for its ``Store``. A request that has left goes
-on by itself: cancelling the call that sent it, or killing the process, does not recall it.
+Every node has its own ``StoreConnection`` as its ``Store``. A request that was sent takes its course: cancelling the
+call or killing the process does not recall it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 __all__ = ["SimulatedStore", "StoreConnection", "StoreFaults", "StoreSettings"]
 
 Span = tuple[float, float]
-"""A delay in seconds: at least, at most."""
+"""The minimum and maximum of a delay, in seconds."""
 
 
 class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,13 +54,13 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float = 5.0
     """The time after which an unanswered call fails. The outcome of a write is then unknown."""
     append_timeout_s: float = 30.0
-    """The same for appends, for which the group-commit writer has a time limit of its own."""
+    """The time after which an unanswered append fails. The group-commit writer also has a time limit of its own."""
     payload_max_bytes: int = 1 << 20
     """The maximum size of a record's payload."""
     sync: bool = True
     """If false, a write is acknowledged at once and synced later."""
     sync_later_s: float = 1.0
-    """The delay of that sync."""
+    """The delay before a write is synced if ``sync`` is false."""
     fence: bool = True
     """If false, appends with an outdated epoch are stored."""
     expect: bool = True
@@ -70,37 +70,39 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreFaults:
-    """The faults of the moment. Probabilities are per request, from 0 to 1."""
+    """The faults that are currently injected. Probabilities are per request, from 0 to 1."""
 
     def __init__(self) -> None:
         self.slowness = 1.0
         """Reads, writes and syncs take this many times as long."""
         self.full = False
-        """True if the disk is full: writes fail, and surely nothing is stored."""
+        """True if the disk is full. Writes that need space then fail, and are certainly not stored."""
         self.write_error = 0.0
-        """EIO while writing: the caller cannot know whether it is stored, and whether it is shows after a crash."""
+        """The chance of an I/O error in a write. Its outcome is unknown, and a crash may bring the write back."""
         self.sync_error = 0.0
-        """EIO while syncing: the caller must end, and the store starts again."""
+        """The chance of an I/O error in a sync. The caller's process must then exit, and the store restarts."""
         self.read_error = 0.0
         self.fail_write: set[int] = set()
-        """Numbers of writes (from 1, over the whole run) that fail so."""
+        """The numbers of the writes that get an I/O error, counted from 1 over the whole simulation."""
         self.fail_sync: set[int] = set()
         self.lost_answer = 0.0
         """The chance that a request is executed, and its caller learns only of a broken connection, or nothing."""
         self.late_append = 0.0
-        """The append reaches the store seconds later, when its writer has given it up and perhaps read without it."""
+        """The chance that an append arrives seconds late, after its writer has timed out and perhaps read without it.
+        """
         self.late_s: Span = (5.0, 25.0)
         self.refused_payload = 0.0
-        """One append of the batch is refused. So it is whenever it comes again, unless it handles a message, which
-        would be tried for ever."""
+        """The chance that one append of a batch is refused. Its retries are refused too, unless it acknowledges a
+        message, which would be redelivered for ever.
+        """
         self.crash_in_snapshot = 0.0
-        """The store crashes while it writes a snapshot."""
+        """The chance that the store crashes while it writes a snapshot."""
         self.unreachable: dict[str, bool] = {}
-        """Nodes that do not reach the store; true: they are told at once, false: silence."""
+        """The nodes that cannot reach the store. True means that calls fail at once, false that they time out."""
 
 
 class StoreRequest:
-    """One call on its way."""
+    """One call of a store operation, from the moment it is sent until it is answered."""
 
     __slots__ = ("args", "connection", "future", "method", "options", "sent_s", "shifts")
 
@@ -122,17 +124,17 @@ class StoreRequest:
         self.future = future
         self.sent_s = sent_s
         self.shifts = shifts
-        """True if it changes what is stored."""
+        """True if the request changes stored data."""
 
     def broken(self, why: str) -> JournalError:
-        """Returns the error that tells a caller what it may conclude when no answer comes."""
+        """Return the error for a request that gets no answer. For a write, it says that the outcome is unknown."""
         if self.shifts:
             return AppendUncertain(f"{why}: whether {self.method} was done is unknown")
         return JournalUnavailable(f"{why}: nothing was read")
 
 
 class SimulatedStore:
-    """The simulated database server that all nodes of a `World` share."""
+    """The simulated database server that all nodes of a ``World`` share."""
 
     def __init__(
         self,
@@ -144,8 +146,7 @@ class SimulatedStore:
         disk: Disk | None = None,
         did: Counter[str] | None = None,
     ) -> None:
-        """``note`` gets a line for everything that is decided, and ``did`` counts what each kind of fault has done to
-        requests."""
+        """``note`` receives a line for each event in the store, and ``did`` counts the requests that each fault hit."""
         self.loop = loop
         self.did = Counter[str]() if did is None else did
         self.settings = settings
@@ -160,23 +161,23 @@ class SimulatedStore:
         self.syncs = 0
         self.note = note
         self.on_crash: Callable[[], None] = lambda: None
-        """Called when the store has crashed by itself. The callback must `start` it again."""
+        """Called when the store has crashed by itself. The callback must ``start`` it again."""
         self._random = random
         self.secret = random.randbytes(32)
         self._process = loop.new_process("store")
         self._queue: deque[StoreRequest] = deque()
         self._serving: StoreRequest | None = None
         self._written = False
-        """True if what is being served has reached the disk, and may be found there after a crash."""
+        """True if the current write has reached the disk, so that it may survive a crash."""
         self._limbo: Write | None = None
-        """A write that failed: absent until a crash, which may bring it back, or until a later one has synced."""
+        """The last failed write. It is invisible, but a crash may bring it back until a later write has been synced."""
         self._open_requests: dict[StoreRequest, None] = {}
-        """Requests whose answer has not left."""
+        """The requests that the store has not answered yet."""
         self._lost: dict[StoreRequest, None] = {}
-        """Requests whose caller waits for what will not come."""
+        """The requests that will never be answered, and whose callers have not timed out yet."""
         self._sync_scheduled = False
         self._refused: set[bytes] = set()
-        """The metadata, which name the command, of appends that were refused."""
+        """The metadata of the appends that were refused. It identifies a command, and so its retries."""
 
     @property
     def up(self) -> bool:
@@ -185,7 +186,7 @@ class SimulatedStore:
     # ------------------------------------------------------------------------------------------------------- requests
 
     def send(self, request: StoreRequest) -> None:
-        """Sends a connection's request on its way to the store."""
+        """Send a connection's request on its way to the store."""
         faults, random = self.faults, self._random
         self._open_requests[request] = None
         delay_s = self._drawn(self.settings.travel_s)
@@ -196,24 +197,24 @@ class SimulatedStore:
             delay_s += late_s
             if late_s > self.settings.append_timeout_s:
                 self._lose(request)
-        told = faults.unreachable.get(request.connection.node)
-        self.did["store_unreachable"] += told is not None
-        if told is True or not self.up:
-            # Whoever cannot connect has surely done nothing.
+        fails_fast = faults.unreachable.get(request.connection.node)
+        self.did["store_unreachable"] += fails_fast is not None
+        if fails_fast is True or not self.up:
+            # A caller that cannot connect has certainly changed nothing.
             self._answer(request, JournalUnavailable("the store cannot be reached: connection refused"))
-        elif told is False:
+        elif fails_fast is False:
             self._lose(request)
         else:
             self.loop.call_in(self._process, delay_s, self._arrive, request)
 
     def _lose(self, request: StoreRequest) -> None:
-        """Drops a request without an answer: its caller finds out by itself."""
+        """Drop a request without an answer, so that its caller times out."""
         self._open_requests.pop(request, None)
         self._lost[request] = None
         limit_s = self.settings.append_timeout_s if request.method == "append" else self.settings.timeout_s
         left_s = max(0.0, request.sent_s + limit_s - self.loop.now_s)
         self.loop.call_in(
-            request.connection.process, left_s, self._settle, request, request.broken("the store does not answer")
+            request.connection.process, left_s, self._complete, request, request.broken("the store does not answer")
         )
 
     def _arrive(self, request: StoreRequest) -> None:
@@ -232,9 +233,9 @@ class SimulatedStore:
             self.did["read_errors"] += 1
             self._answer(request, JournalUnavailable("input/output error while reading"))
         else:
-            self._execute(request, lambda: self.disk.read(*self._parts(request)))
+            self._execute(request, lambda: self.disk.read(*self._call_of(request)))
 
-    def _parts(self, request: StoreRequest) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
+    def _call_of(self, request: StoreRequest) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
         return request.method, request.args, request.options
 
     def _execute(self, request: StoreRequest, do: Callable[[], Any]) -> None:
@@ -259,14 +260,14 @@ class SimulatedStore:
         faults, random = self.faults, self._random
         self.writes += 1
         if faults.full and request.method not in ("announce", "depart", "release"):
-            # These rewrite what is there; everything else takes space.
+            # These three rewrite existing rows; every other write needs space.
             self.did["disk_full"] += 1
             self._served(JournalUnavailable("no space left on the device: nothing was stored"))
             return
         if self.writes in faults.fail_write or (faults.write_error and random.random() < faults.write_error):
             self.note(f"store: write {self.writes} fails ({request.method} of {request.connection.node})")
             self.did["write_errors"] += 1
-            self._limbo = Write(*self._parts(request))
+            self._limbo = Write(*self._call_of(request))
             self._served(AppendUncertain("input/output error: whether the write is stored is unknown"))
             return
         self._written = True
@@ -303,9 +304,9 @@ class SimulatedStore:
         self._commit(request)
 
     def _commit(self, request: StoreRequest) -> None:
-        """Applies a write, which is visible from now on."""
-        method, args, options = self._parts(request)
-        refused = self._refused_ones(args[0]) if method == "append" else []
+        """Apply a write, which makes it visible."""
+        method, args, options = self._call_of(request)
+        refused = self._indexes_to_refuse(args[0]) if method == "append" else []
         if refused:
             self.did["refused_payloads"] += 1
             args = ([append for number, append in enumerate(args[0]) if number not in refused],)
@@ -334,8 +335,8 @@ class SimulatedStore:
             return
         self._served(result)
 
-    def _refused_ones(self, batch: list[Append]) -> list[int]:
-        """The places of those that are refused, ascending."""
+    def _indexes_to_refuse(self, batch: list[Append]) -> list[int]:
+        """Return the indexes of the appends to refuse, ascending."""
         refused = {number for number, append in enumerate(batch) if append.metadata in self._refused}
         if batch and self._random.random() < self.faults.refused_payload:
             number = self._random.randrange(len(batch))
@@ -370,10 +371,10 @@ class SimulatedStore:
             return
         self._open_requests.pop(request, None)
         delay_s = self._drawn(self.settings.travel_s)
-        self.loop.call_in(request.connection.process, delay_s, self._settle, request, result)
+        self.loop.call_in(request.connection.process, delay_s, self._complete, request, result)
 
-    def _settle(self, request: StoreRequest, result: Any) -> None:
-        """Ends a request in the caller's process: its answer has come, or is not waited for any longer."""
+    def _complete(self, request: StoreRequest, result: Any) -> None:
+        """Complete a request in the caller's process, with its answer or with a timeout."""
         self._lost.pop(request, None)
         if request.future.done():
             return
@@ -395,14 +396,14 @@ class SimulatedStore:
     # ---------------------------------------------------------------------------------------------- crashes and copies
 
     def crash(self) -> None:
-        """Kills the machine: a random part of what was not synced is lost, and every connection breaks."""
+        """Kill the machine: a random part of what was not synced is lost, and every connection breaks."""
         if not self.up:
             return
         self.loop.crash(self._process)
         serving, self._serving = self._serving, None
         if serving is not None and self._written and self.settings.sync and self._random.random() < 0.5:
-            # On disk entirely, as it happens, though nobody has been told.
-            self.disk.write(Write(*self._parts(serving)))
+            # The write happens to be on disk completely, although it was not acknowledged.
+            self.disk.write(Write(*self._call_of(serving)))
         elif self._limbo is not None and self._random.random() < 0.5:
             self.disk.write(self._limbo)
         self._limbo = None
@@ -419,27 +420,27 @@ class SimulatedStore:
         self.on_crash()
 
     def start(self) -> None:
-        """Starts the store again, with the data that a crash has left."""
+        """Start the store again, with the data that a crash has left."""
         if not self.up:
             self._process = self.loop.new_process("store")
             self.note("store: is up again")
 
     def heal(self) -> None:
-        """Ends all faults, starts the store, and fails the requests whose answers were lost."""
+        """End all faults, start the store, and fail the requests whose answers were lost."""
         self.faults = StoreFaults()
         self.start()
         for request in list(self._lost):
             self._answer(request, request.broken("the connection to the store broke"))
 
     def restore(self, length: int) -> None:
-        """Goes back to an older copy, that of the first ``length`` writes, and breaks all connections."""
+        """Restore the backup that holds the first ``length`` writes, and break all connections."""
         self.crash()
         self.disk.restore(length)
         self.note(f"store: goes back to write {self.disk.length}, generation {self.disk.generation}")
         self.start()
 
     def steal(self, shards: list[int], *, owner: str) -> None:
-        """Declares the live owners of `shards` failed and gives all their shards to `owner`, so that ownership is
+        """Declare the live owners of ``shards`` failed, and give all their shards to ``owner``, so that ownership is
         split.
 
         The new owner never writes or sends a heartbeat. The other nodes take the shards back once its lease has
@@ -457,7 +458,7 @@ class SimulatedStore:
         self.note(f"store: {owner} takes {taken}")
 
     def create(self, shards: int | None) -> int:
-        """Opens or creates the store for a connection, and returns its number of shards."""
+        """Open or create the store for a connection, and return its number of shards."""
         if not self.disk.created:
             wanted = SHARDS_DEFAULT if shards is None else shards
             self.disk.write(Write("open", (wanted,), {}))
@@ -468,15 +469,15 @@ class SimulatedStore:
 
 
 class StoreConnection(ForwardingStore):
-    """One process's ``Store``: every call is a request that travels, and ``SimulatedStore`` decides its fate."""
+    """One process's ``Store``. Every operation becomes a request to the ``SimulatedStore``, which may fail it."""
 
     def __init__(self, store: SimulatedStore, *, node: str = "", process: Process | None = None) -> None:
-        """``process`` is where answers arrive: that which is running now unless given."""
+        """Answers arrive in ``process``, by default the process that is running."""
         super().__init__()
         self.node = node
         self.process = process or store.loop.current
         self.failed: JournalFailed | None = None
-        """Set once the store has failed in a way after which nothing it says counts."""
+        """The store's fatal failure, if there was one. Every later call raises it."""
         self.generation = 0
         self.shards = 0
         self._store = store
@@ -518,7 +519,7 @@ class StoreConnection(ForwardingStore):
     async def open(self, shards: int | None) -> None:
         self._open = True
         try:
-            # A read first: it finds out whether the store can be reached.
+            # Read first, to find out whether the store can be reached.
             await self._forward("read_forms") if self._store.disk.created else None
             self.shards = self._store.create(shards)
         except BaseException:
