@@ -1,10 +1,11 @@
 """The entry point of the ``actorkit`` command.
 
-It is outside the package because importing the package takes up to a second. Without the handlers that are set here
+It is outside the package because importing a command takes up to a second. Without the handlers that are set here
 first, Ctrl-C would print a traceback in that time, and process 1 of a container would ignore SIGTERM.
 """
 
 import gc
+import importlib
 import os
 import signal
 import sys
@@ -28,6 +29,10 @@ def main() -> None:
     gc.disable()
     from actorkit.cli.main import main as commands
 
+    # Import the chosen subcommand here too, and for a server the runtime.
+    commands.commands.get(sys.argv[1] if len(sys.argv) > 1 else "")
+    if _is_server():
+        importlib.import_module("actorkit.assembly")
     gc.freeze()
     gc.enable()
     if not _is_server():

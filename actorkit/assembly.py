@@ -29,6 +29,7 @@ from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, Appended
+from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.guard import Access, Handler
@@ -51,7 +52,7 @@ from actorkit.workflow.retention import Retention
 if TYPE_CHECKING:
     from actorkit.schedules.declared import Declarations
 
-__all__ = ["NodeOptions", "NodeParts", "assemble", "open_store"]
+__all__ = ["NodeOptions", "NodeParts", "assemble", "open_store", "store_for"]
 
 _log = structlog.get_logger("actorkit.node")
 _NEWER_SHOWN = 20
@@ -102,6 +103,11 @@ class NodeParts:
     retention: Retention
     port: OperationsPort | None
     console_url: str
+
+
+def store_for(journal: str | Store) -> Store:
+    """Return the store that a journal URL names, or the given store object. The store is not opened."""
+    return journal_from_url(journal) if isinstance(journal, str) else journal
 
 
 async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack) -> KnownSchemas:

@@ -188,9 +188,8 @@ class ActorSystem:
         cluster: ClusterNode | None = None,
         on_downed: Callable[[str], None] | None = None,
     ) -> None:
-        from actorkit.assembly import NodeOptions
+        from actorkit.assembly import NodeOptions, store_for
         from actorkit.journal.standby import StandbyWatch
-        from actorkit.journal.urls import journal_from_url
         from actorkit.operations.guard import checked_access
         from actorkit.persistence.services import Counters
 
@@ -207,7 +206,7 @@ class ActorSystem:
             for cls in singletons:
                 started_handler(cls)
         clock, randomness = clock or SystemClock(), randomness or SystemRandomness()
-        self.store: Store = journal_from_url(journal) if isinstance(journal, str) else journal
+        self.store: Store = store_for(journal)
         self.settings = settings
         self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
         if self._console not in ("on", "read-only", "off"):

@@ -1,4 +1,4 @@
-"""The modules of 0.1.0 that have no file in this release, and the import hook that serves them."""
+"""The modules of earlier releases that have no file in this release, and the import hook that serves them."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 __all__ = ["OLD_MODULES", "OldModuleFinder"]
 
 
-def _moved_to(module: str, *names: str, advice: str = "") -> dict[str, DeprecatedName]:
-    return {name: DeprecatedName(f"{module}:{name}", "0.2.0", advice) for name in names}
+def _moved_to(module: str, *names: str, since: str = "0.2.0", advice: str = "") -> dict[str, DeprecatedName]:
+    return {name: DeprecatedName(f"{module}:{name}", since, advice) for name in names}
 
 
 OLD_MODULES: Final[dict[str, dict[str, DeprecatedName] | RemovedName]] = {
@@ -44,6 +44,7 @@ OLD_MODULES: Final[dict[str, dict[str, DeprecatedName] | RemovedName]] = {
     ),
     "actorkit.tracing": _moved_to("actorkit.ids", "Trace"),
     "actorkit.wire.settings": _moved_to("actorkit.wire", "WireSettings"),
+    "actorkit.workflow.history": _moved_to("actorkit.workflow.events", "Began", "Ended", since="0.3.0"),
     **{
         f"actorkit.cluster.{name}": RemovedName("0.1.1", MEMBERSHIP_ADVICE)
         for name in ("downing", "downing_lease", "failure_detector", "gossip", "joining", "messenger", "seeds")

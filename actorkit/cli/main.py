@@ -1,35 +1,65 @@
-"""All commands in one place."""
+"""The ``actorkit`` command and the table of its subcommands, each of which is imported only when it is used."""
 
 from __future__ import annotations
 
 import errno
-from typing import Any
+import pkgutil
+from collections import UserDict
+from typing import Any, Final
 
 import click
 
 from actorkit import __version__
 from actorkit._util.terminal import printable
-from actorkit.cli.console import console
-from actorkit.cli.demo import demo
-from actorkit.cli.diff import diff
-from actorkit.cli.entities import entities, history
-from actorkit.cli.erasure import erase, erasures
-from actorkit.cli.journal import journal
-from actorkit.cli.limits import limits
-from actorkit.cli.messages import messages
-from actorkit.cli.node import node
-from actorkit.cli.nodes import drain, members, shards, top
-from actorkit.cli.projections import letters, projection
-from actorkit.cli.runs import runs
-from actorkit.cli.schedules import schedules
-from actorkit.cli.trace import trace
 from actorkit.errors import ActorkitError
 
-__all__ = ["main"]
+__all__ = ["COMMANDS", "main"]
+
+COMMANDS: Final = {
+    "console": ("console:console", "Serve the web console for a journal."),
+    "dead-letters": ("projections:letters", "Manage events that a projection failed to process."),
+    "demo": ("demo:demo", "Run the example service on three nodes."),
+    "diff": ("diff:diff", "Compare two revisions of your code on the journal."),
+    "drain": ("nodes:drain", "Hand off the shards of a NODE and stop it."),
+    "entities": ("entities:entities", "List the ids of all entities of a TYPE."),
+    "erase": ("erasure:erase", "Erase the sealed values of a SUBJECT."),
+    "erasures": ("erasure:erasures", "List the recorded erasures, or that of SUBJECT."),
+    "history": ("entities:history", "Show the events of an ENTITY, such as pool/gpu-a100."),
+    "journal": ("journal:journal", "Inspect, back up and maintain a journal."),
+    "limits": ("limits:limits", "List concurrency and rate limits."),
+    "members": ("nodes:members", "List the nodes of the cluster."),
+    "messages": ("messages:messages", "Manage rejected messages and reminders."),
+    "node": ("node:node", "Run a node for your entities and workflows."),
+    "projection": ("projections:projection", "Run and manage projections."),
+    "runs": ("runs:runs", "List and manage workflow runs."),
+    "schedules": ("schedules:schedules", "List and manage cron schedules."),
+    "shards": ("nodes:shards", "Show which nodes own the shards."),
+    "top": ("nodes:top", "Show the live activity of each node."),
+    "trace": ("trace:trace", "Show the causes and effects of a request or event."),
+}
+"""Each subcommand's place in this package, and the first line of its docstring, for ``actorkit --help``."""
+
+
+class _LazyCommands(UserDict[str, Any]):
+    """The subcommands by name. A value that is still a place from ``COMMANDS`` is imported when it is read."""
+
+    def __getitem__(self, name: str) -> Any:
+        if isinstance(place := self.data[name], str):
+            self.data[name] = pkgutil.resolve_name(f"actorkit.cli.{place}")
+        return self.data[name]
 
 
 class _Commands(click.Group):
-    """Ends with one line after an error of ours, and where what is printed cannot be written, as on a full disk."""
+    """The top-level group. It reports an actorkit error or an I/O error in one line, without a traceback."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the subcommands without importing them."""
+        rows = [
+            (name, COMMANDS[name][1] if name in COMMANDS else self.commands[name].get_short_help_str())
+            for name in self.list_commands(ctx)
+        ]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows)
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -43,39 +73,14 @@ class _Commands(click.Group):
             raise click.ClickException(printable(str(error), keep_newlines=True)) from error
         except OSError as error:
             if error.errno == errno.EPIPE:
-                raise  # whoever reads has had enough, which click knows
+                raise  # the reader has closed the pipe, which click handles quietly
             raise click.ClickException(printable(str(error))) from error
 
 
-@click.group(cls=_Commands)
+@click.group(cls=_Commands, commands=_LazyCommands({name: place for name, (place, _) in COMMANDS.items()}))
 @click.version_option(__version__, prog_name="actorkit", message="%(prog)s %(version)s")
 def main() -> None:
     """Run actorkit nodes, and inspect and operate a cluster.
 
     Commands find the cluster through its journal. Give the journal's URL with --journal or ACTORKIT_JOURNAL.
     """
-
-
-for command in (
-    node,
-    demo,
-    console,
-    members,
-    shards,
-    drain,
-    top,
-    entities,
-    history,
-    trace,
-    messages,
-    runs,
-    schedules,
-    limits,
-    projection,
-    letters,
-    journal,
-    diff,
-    erase,
-    erasures,
-):
-    main.add_command(command)

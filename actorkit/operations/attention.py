@@ -15,8 +15,9 @@ import structlog
 
 from actorkit._util.clock import Clock
 from actorkit._util.loops import running_loop
-from actorkit.journal.browsing import RunSearch, browser_of
+from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.records import RunSearch
 from actorkit.sharding.region import Region
 from actorkit.workflow.state import Phase
 

@@ -18,7 +18,8 @@ from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
-from actorkit.journal.standby import StandbyState, StandbyWatch
+from actorkit.journal.records import StandbyState
+from actorkit.journal.standby import StandbyWatch
 from actorkit.journal.writer import GroupCommit
 from actorkit.operations.attention import Attention
 from actorkit.outbox.relay import Relay

@@ -246,7 +246,8 @@ async def test_a_handler_past_its_time_limit_is_cancelled_and_has_failed() -> No
     with pytest.raises(HandlerFailed) as caught:
         await ref.ask(future())
     assert isinstance(caught.value.__cause__, TimeoutError)
-    assert "time limit of 0.2 s" in str(caught.value.__cause__)
+    assert isinstance(caught.value.__cause__, TimeoutError)
+    assert all(part in str(caught.value.__cause__) for part in ("0.2 s", "handler_limit_s"))
     assert 0.2 <= asyncio.get_running_loop().time() <= 0.3
     ready = future()
     ready.set_result(1)

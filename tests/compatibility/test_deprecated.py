@@ -195,7 +195,7 @@ def test_retired_settings_are_accepted_with_a_warning(part):
     settings = getattr(SystemSettings(), part)
     assert retired_defaults(type(settings))
     for name in retired_defaults(type(settings)):
-        with pytest.warns(DeprecationWarning, match=f"{name} is deprecated: it is ignored") as caught:
+        with pytest.warns(DeprecationWarning, match=rf"Settings\.{name} .*ignored.* 0\.2\.0") as caught:
             msgspec.structs.replace(settings, **{name: 12345})
         assert caught[0].filename == __file__
 
@@ -240,8 +240,9 @@ REMOVED_MEMBERS = {
 
 @pytest.mark.parametrize("module", DEPRECATED_NAMES)
 def test_a_deprecated_name_warns_at_the_import_and_names_the_version(module):
+    since = "0.3.0" if module == "actorkit.workflow.history" else "0.2.0"
     for name in DEPRECATED_NAMES[module].split():
-        with pytest.warns(DeprecationWarning, match=rf"{module}\.{name} .* 0\.2\.0") as caught:
+        with pytest.warns(DeprecationWarning, match=rf"{module}\.{name} .* {since}") as caught:
             exec(compile(f"from {module} import {name}", "user.py", "exec"), {})
         assert {warning.filename for warning in caught} == {"user.py"}
 

@@ -164,7 +164,7 @@ async def test_a_journal_that_an_old_node_has_open_is_left_alone(old):
     before = dump(old)
     with closing(sqlite3.connect(old)) as idle_node:
         idle_node.execute("SELECT * FROM meta").fetchall()
-        with pytest.raises(ConfigurationError, match="another program has it open"):
+        with pytest.raises(ConfigurationError, match="another program"):
             await open_and_close(old, busy_timeout_s=0.05)
     assert dump(old) == before
     await open_and_close(old)

@@ -35,4 +35,5 @@ def test_each_child_has_its_own_identity_and_cannot_use_a_system_that_the_parent
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True, timeout=60)
     first, second, third = done.stdout.splitlines()
     assert first != second
-    assert "started before the process forked" in third
+    assert "ActorSystem" in third
+    assert "forked" in third

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
+import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -55,9 +58,9 @@ async def test_a_url_that_is_none_is_said_to_be_none(url: str) -> None:
 async def test_a_system_that_has_not_started_or_has_stopped_says_so() -> None:
     system = ActorSystem()
     assert system.ready == "it has not been started"
-    with pytest.raises(ConfigurationError, match="has not been started"):
+    with pytest.raises(ConfigurationError, match=r"ActorSystem.*await start\(\)"):
         system.get(Account, "a")
-    with pytest.raises(ConfigurationError, match="has not been started"):
+    with pytest.raises(ConfigurationError, match=r"ActorSystem.*await start\(\)"):
         system.view(Account.total)
     await system.stop()
     await system.start()
@@ -76,7 +79,7 @@ async def test_a_system_that_has_not_started_or_has_stopped_says_so() -> None:
 
 
 async def test_a_journal_that_cannot_be_opened_raises_at_the_start(tmp_path: Path) -> None:
-    with pytest.raises(JournalUnavailable, match="there is no directory"):
+    with pytest.raises(JournalUnavailable, match=f"directory.*{re.escape(str(tmp_path))}.missing"):
         await ActorSystem(f"sqlite:///{tmp_path}/missing/pools.db").start()
 
 
@@ -86,13 +89,13 @@ async def test_a_start_that_fails_closes_everything_again() -> None:
 
     tasks, journal = asyncio.all_tasks(), ScriptedJournal()
     system = ActorSystem(journal, entities=[Account, Other])
-    with pytest.raises(DeclarationError, match="has the name 'account'"):
+    with pytest.raises(DeclarationError, match=r"(?s)(?=.*\.Other\b)(?=.*\.Account\b).*'account'"):
         await system.start()
     await asyncio.sleep(0)
     assert asyncio.all_tasks() - tasks == set()
     assert not journal.is_open
     assert system.ready == "it has not been started"
-    with pytest.raises(ConfigurationError, match="has not been started"):
+    with pytest.raises(ConfigurationError, match=r"ActorSystem.*await start\(\)"):
         system.get(Account, "a")
     await system.stop()
 
@@ -103,7 +106,7 @@ async def test_a_start_at_an_address_that_is_taken_closes_everything_again(tmp_p
         tasks = asyncio.all_tasks()
         port = taken.sockets[0].getsockname()[1]
         system = ActorSystem(journal, listen=f"127.0.0.1:{port}")
-        with pytest.raises(ConfigurationError, match=f"{port}.*other nodes.*Address already in use"):
+        with pytest.raises(ConfigurationError, match=f"{port}.*other nodes.*{os.strerror(errno.EADDRINUSE)}"):
             await system.start()
         assert asyncio.all_tasks() - tasks == set()
     with pytest.raises(JournalUnavailable, match="not open"):

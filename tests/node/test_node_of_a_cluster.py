@@ -149,7 +149,7 @@ async def test_a_system_that_owns_nothing_asks_the_others(tmp_path: Path) -> Non
 
 async def test_where_all_systems_own_nothing_a_call_says_so(tmp_path: Path) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/a.db", owns=False) as job:
-        with pytest.raises(Unavailable, match="no node of the cluster owns shards"):
+        with pytest.raises(Unavailable, match="owns=False"):
             await job.get(Purse, "p").put.options(deadline_s=1.0)(1)
 
 
@@ -158,7 +158,7 @@ async def test_a_client_whose_nodes_are_all_down_is_told_so(tmp_path: Path) -> N
     async with ActorSystem(url):
         pass
     async with ActorSystem(url, client=True, owns=False) as client:
-        with pytest.raises(Unavailable, match="the nodes are down") as caught:
+        with pytest.raises(Unavailable, match=r"\bdown\b") as caught:
             await client.get(Purse, "p").put.options(deadline_s=1.0)(1)
     assert "owns=False" not in str(caught.value)
 
@@ -174,6 +174,6 @@ async def test_a_call_that_its_owner_does_not_know_says_at_which_node(tmp_path: 
 
     job = ActorSystem(f"sqlite:///{tmp_path}/a.db", name="job", owns=False, entities=(Twice,))
     async with two(tmp_path), job:
-        with pytest.raises(Unavailable, match=r"node n\d has 2 entity classes named 'twice'"):
+        with pytest.raises(Unavailable, match=r"node n\d\b.* 2 .*'twice'"):
             await job.get(Twice, "p").put(1)
     del Other

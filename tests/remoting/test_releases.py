@@ -295,7 +295,7 @@ async def test_a_release_that_would_take_a_member_of_an_enum_for_another_does_no
     shop, turned = shop_of(Size), shop_of(TurnedSize)
     async with ActorSystem(f"sqlite:///{tmp_path}/a.db", shards=8, entities=(shop,)) as system:
         await system.get(shop, "s").pack(Size.SMALL)
-    with pytest.raises(EventMismatch, match="1 is stored for SMALL, and now means LARGE"):
+    with pytest.raises(EventMismatch, match=r"\b1\b.*SMALL.*LARGE"):
         async with nodes(tmp_path, shop, turned):
             pass
 

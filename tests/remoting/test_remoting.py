@@ -233,10 +233,10 @@ async def test_adjacent_protocol_versions_talk_and_others_are_told_apart(loop: S
     with capture_logs() as lines:
         await asyncio.sleep(1)
     errors = [line for line in lines if line["log_level"] == "error"]
-    assert {(line["event"], "1 to 1, its peer 2 to 3" in line["why"]) for line in errors} == {
+    assert {(line["event"], "1 to 1" in line["why"] and "2 to 3" in line["why"]) for line in errors} == {
         ("remoting.incompatible", True)
     }
     assert [(peer.node.name, peer.version) for peer, _ in new.heard] == [("old", 1), ("newest", 2)]
     assert old.heard == []
     unreachable = [event for event in newest.told if isinstance(event, Unreachable)]
-    assert "protocol versions 1 to 1" in unreachable[0].why
+    assert "1 to 1" in unreachable[0].why

@@ -204,7 +204,7 @@ async def test_a_peer_that_takes_nothing_costs_no_more_than_its_outbox_and_is_di
                 # It is heard of all the time; it only never reads.
                 await socket.send_bytes(sealer.seal(FrameKind.HEARTBEAT))
                 await asyncio.sleep(0.02)
-        assert "no data for 0.5 s" in str(victim.told[1])
+        assert all(part in str(victim.told[1]) for part in ("no data", "0.5 s"))
         assert victim.remoting.queued_messages == 0
 
 

@@ -7,6 +7,8 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+# Load the runtime before any simulation: a module that is imported inside one would keep its guarded functions.
+import actorkit.assembly  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit._util.retired_settings import RetiredNodeSettings
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed

@@ -1,0 +1,113 @@
+"""A bare import is fast, because the runtime and its slow libraries load with the first ``ActorSystem``."""
+
+import json
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from actorkit._util.extras import EXTRAS, missing_package
+from actorkit.cli.main import COMMANDS, main
+
+PROJECT = Path(__file__).parents[2]
+SLOW = {"aiohttp", "aiosqlite", "asyncpg", "jinja2", "prometheus_client", "pycrdt", "rich", "sqlalchemy", "structlog"}
+RUNTIME = {"actorkit.assembly", "actorkit.sharding.region", "actorkit.workflow.host"}
+
+DECLARE_AND_ASK_FOR_HELP = """
+import json, sys
+from actorkit import ActorSystem, Event, PersistentActor, State, SystemSettings, applies, command, run, step
+
+class Rung(Event):
+    pass
+
+class Rings(State):
+    @applies(Rung)
+    def rung(self, event: Rung) -> None:
+        pass
+
+class Bell(PersistentActor[Rings, Rung]):
+    @command
+    def ring(self) -> None:
+        self.emit(Rung())
+
+from actorkit.cli.main import main
+main(["--help"], standalone_mode=False)
+print(json.dumps(sorted(sys.modules)))
+"""
+
+RUN_A_NODE = """
+import asyncio, json, sys
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published
+
+class Rung(Event):
+    pass
+
+class Rings(State):
+    count: int = 0
+
+    @applies(Rung)
+    def rung(self, event: Rung) -> None:
+        self.count += 1
+
+class Bell(PersistentActor[Rings, Rung]):
+    @command
+    def ring(self) -> None:
+        self.emit(Rung())
+
+    @published
+    def rings(self) -> int:
+        return self.state.count
+
+async def main():
+    async with ActorSystem(entities=[Bell], operations=""):
+        before = set(sys.modules)
+        async with ActorSystem("sqlite:///j.db", entities=[Bell], shards=1, operations="127.0.0.1:0") as system:
+            await system.get(Bell, "b").ring()
+            print(json.dumps(sorted(sys.modules.keys() - before)))
+
+asyncio.run(main())
+"""
+
+
+def modules_printed_by(program, directory):
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=directory, text=True)
+    return set(json.loads(output.splitlines()[-1]))
+
+
+def test_declaring_an_entity_and_showing_the_help_load_no_runtime(tmp_path):
+    loaded = modules_printed_by(DECLARE_AND_ASK_FOR_HELP, tmp_path)
+    assert "actorkit.node" in loaded
+    assert loaded & (SLOW | RUNTIME) == set()
+
+
+@pytest.mark.slow
+def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
+    assert modules_printed_by(RUN_A_NODE, tmp_path) & (SLOW | RUNTIME) == set()
+
+
+def test_the_table_of_commands_agrees_with_the_commands():
+    found = {command.name: command.get_short_help_str(200) for command in main.commands.values()}
+    assert found == {name: summary for name, (_, summary) in COMMANDS.items()}
+
+
+def test_the_message_for_a_missing_package_installs_what_the_extra_does():
+    declared = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+
+    def distributions(extra):
+        for requirement in declared[extra]:
+            if inner := re.fullmatch(r"actorkit\[(.*)\]", requirement):
+                yield from distributions(inner[1])
+            else:
+                yield re.split("[<>=;]", requirement)[0]
+
+    assert {extra: tuple(distributions(extra)) for extra in declared.keys() - {"dev", "docs", "test"}} == EXTRAS
+    message = missing_package("A projection", "sqlalchemy.exc", extra="tables")
+    assert "pip install asyncpg scramp 'sqlalchemy[asyncio]'" in message
+    assert "'.[tables]'" in message
+
+
+def test_no_source_file_says_to_install_an_extra_from_an_index():
+    assert [file.name for file in (PROJECT / "actorkit").rglob("*.py") if "actorkit[" in file.read_text("utf-8")] == []
