@@ -26,7 +26,7 @@ SIZE_MAX_BYTES: Final = 1024
 """The limit for all keys and values together, in UTF-8. Every event stores them."""
 
 ambient: Final[ContextVar[Trace]] = ContextVar("actorkit_trace", default=NO_TRACE)
-"""The trace of the calls that user code makes here."""
+"""The trace that new calls get when user code creates them in the current task."""
 
 
 class _Capture:
@@ -41,7 +41,7 @@ capture: Final = _Capture()
 
 
 def context(**values: str | int | UUID | None) -> AbstractContextManager[None]:
-    """Attaches metadata to every call made inside a `with` block.
+    """Attach metadata to every call made inside a ``with`` block.
 
     ::
 
@@ -49,11 +49,11 @@ def context(**values: str | int | UUID | None) -> AbstractContextManager[None]:
             await system.get(Order, "o-1").place(items)
 
     The metadata is stored with the events of these calls, and passes on to the messages, reminders and workflow runs
-    that they cause. Read it with `current_context()`, `Cause.context` or `actorkit history`. `actorkit trace` finds
-    calls by the value of `request`. A nested block adds to the outer one.
+    that they cause. Read it with ``current_context()``, ``Cause.context`` or ``actorkit history``. ``actorkit trace``
+    finds calls by the value of ``request``. A nested block adds to the outer one.
 
     Args:
-        **values: Text by key. Integers and UUIDs are stored as text, and `None` removes a key.
+        **values: Text by key. Integers and UUIDs are stored as text, and ``None`` removes a key.
 
     Raises:
         TypeError: A value has another type.
@@ -63,7 +63,7 @@ def context(**values: str | int | UUID | None) -> AbstractContextManager[None]:
 
 
 def current_context() -> Mapping[str, str]:
-    """Returns the metadata of the current ``context`` block, handler, workflow function or step; empty if there is
+    """Return the metadata of the current ``context`` block, handler, workflow function or step; empty if there is
     none. The mapping is read-only."""
     decision = here.decision
     return MappingProxyType(ambient.get().context if decision is None else decision.context_values())
@@ -71,7 +71,7 @@ def current_context() -> Mapping[str, str]:
 
 @contextmanager
 def detached() -> Generator[None]:
-    """Keeps the caller's context and span from the background tasks that are started inside."""
+    """Keep the caller's context and span from the background tasks that are started inside."""
     token = ambient.set(NO_TRACE)
     try:
         with nullcontext() if tracing.tracer is None else tracing.tracer.detached():
@@ -81,7 +81,7 @@ def detached() -> Generator[None]:
 
 
 def with_values(trace: Trace, values: dict[str, str]) -> Trace:
-    """Returns the trace with this context in place of its own."""
+    """Return the trace with this context in place of its own."""
     if values == trace.context:
         return trace
     origin = trace.origin or Origin()

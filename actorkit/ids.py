@@ -1,4 +1,4 @@
-"""The names of things: entities and their streams, shards, epochs, nodes, actors, traces.
+"""The identifiers of entities, streams, shards, epochs, nodes and actors, and the trace of a call.
 
 An entity (type, id) has one stream in the journal, named ``type/id``, and belongs to one shard. The shard is found by
 hashing that name with BLAKE2b, never with ``hash()``, which differs between processes.
@@ -33,19 +33,19 @@ __all__ = [
 ]
 
 ShardId = NewType("ShardId", int)
-"""0 to shards - 1."""
+"""The number of a shard, from 0 to one less than the number of shards."""
 
 Epoch = NewType("Epoch", int)
-"""Counts how often one shard was acquired, from 1; only ever grows. 0: never."""
+"""The number of times that a shard has been acquired. It only grows, and is 0 before the first time."""
 
 ActorPath = NewType("ActorPath", str)
-"""The place of an actor in its system's tree, as in ``/orders/worker-3``; unique among the living."""
+"""The place of an actor in its system's tree, as in ``/orders/worker-3``. It is unique among running actors."""
 
 ENTITY_ID_MAX_CHARS = 256
 
 
 class PersistenceId(NamedTuple):
-    """One entity, and the name of its stream."""
+    """The type and the id of an entity. Its text form, ``type/id``, is the name of the entity's stream."""
 
     type: str
     id: str
@@ -55,7 +55,7 @@ class PersistenceId(NamedTuple):
 
     @classmethod
     def checked(cls, type: str, id: str) -> PersistenceId:
-        """Raises ``InvalidId`` on an empty or overlong id; any other text is a valid id."""
+        """Create an id. Raises ``InvalidId`` unless ``id`` is valid text of 1 to 256 characters."""
         if not isinstance(id, str):
             raise InvalidId(f"An id of {type} must be a string, not {id!r}.")
         if not id or len(id) > ENTITY_ID_MAX_CHARS:
@@ -73,7 +73,7 @@ class PersistenceId(NamedTuple):
 
     @classmethod
     def parse(cls, stream: str) -> PersistenceId:
-        """The entity of a stream's name; the type has no slash, the id may."""
+        """Parse a stream name of the form ``type/id``. The id may contain further slashes."""
         type, slash, id = stream.partition("/")
         if not slash:
             raise InvalidId(f"{stream!r} is not an entity name. Use the form type/id, such as wallet/w-1.")
@@ -81,7 +81,7 @@ class PersistenceId(NamedTuple):
 
 
 class NodeId(NamedTuple):
-    """One life of one node: a restart under the same name is a new incarnation."""
+    """One incarnation of a node. A restart under the same name is a new incarnation."""
 
     name: str
     incarnation: str
@@ -91,7 +91,7 @@ class NodeId(NamedTuple):
 
 
 def shard_of(stream: str, shards: int) -> ShardId:
-    """The shard of a stream: the same in every process, on every machine, for ever."""
+    """Return the shard of a stream. The result is the same in every process, on every machine, and in every release."""
     return ShardId(int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big") % shards)
 
 
@@ -118,7 +118,7 @@ class Origin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 def event_link(event_id: str, time_us: int) -> bytes:
-    """Returns the index key of everything that an event directly caused.
+    """Return the index key of everything that an event directly caused.
 
     The time comes first, so that new index entries are neighbours and a commit writes few pages.
     """
@@ -126,24 +126,24 @@ def event_link(event_id: str, time_us: int) -> bytes:
 
 
 def link_time_us(link: bytes) -> int:
-    """Returns the time in an ``event_link``."""
+    """Return the time in an ``event_link``."""
     return int.from_bytes(link, "big", signed=True) >> 32
 
 
 def request_link(request: str) -> bytes:
-    """Returns the index key of the commands that were called with this ``request`` in their context."""
+    """Return the index key of the commands that were called with this ``request`` in their context."""
     return blake2b(request.encode(), digest_size=LINK_BYTES).digest()
 
 
 class Trace(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The place of a message in the story it belongs to."""
+    """The ids that link a call to the request and the command that caused it."""
 
     correlation: str = ""
-    """The id of the story: the same for everything that one request caused. Empty: the command's own id."""
+    """The id that everything caused by one request shares. If it is empty, the command's own id is used."""
     causation: str = ""
     """The id of the command that directly caused this one."""
     trace_parent: str = ""
-    """A W3C Trace Context ``traceparent``, where one came in."""
+    """The W3C Trace Context ``traceparent`` of the caller, if it had one."""
     origin: Origin | None = None
 
     @property

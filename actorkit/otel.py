@@ -1,4 +1,4 @@
-"""OpenTelemetry spans for commands, commits, messages, workflow steps and projections. Needs ``actorkit[otel]``.
+"""OpenTelemetry spans for commands, commits, messages, workflow steps and projections. Needs the ``otel`` extra.
 
 Call ``instrument()`` once in each process. A call takes along the span that is current where it is made. That W3C trace
 context is stored with the call's events, so the trace continues on other nodes and after restarts. Replays make no
@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from actorkit import __version__
+from actorkit._util.extras import missing_package
 from actorkit._util.spans import tracing
 from actorkit.call_context import ambient, capture
 from actorkit.errors import ConfigurationError, Rejected
@@ -42,7 +43,7 @@ try:
     )
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError as error:
-    raise ImportError("actorkit.otel needs OpenTelemetry. Run: pip install 'actorkit[otel]'") from error
+    raise ImportError(missing_package("actorkit.otel", "opentelemetry", extra="otel")) from error
 
 __all__ = ["instrument", "uninstrument"]
 

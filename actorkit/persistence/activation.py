@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -23,7 +23,7 @@ from actorkit.errors import (
     RecoveryFailed,
     Unavailable,
 )
-from actorkit.journal.archive.loading import NeedsArchive, database_only
+from actorkit.journal.archive.log import NeedsArchive, without_archive
 from actorkit.journal.protocols import StreamStart
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
@@ -37,9 +37,9 @@ __all__ = ["Activator"]
 _log = structlog.get_logger("actorkit.persistence")
 
 _SHORT_EVENTS: Final = 100
-"""Streams of up to so many events are opened together."""
+"""The longest stream, in events, that is recovered by the read for a whole group of entities."""
 _FOLDED_AT_ONCE: Final = 50
-"""The number of them that are folded in one turn of the loop."""
+"""The number of entities of a group whose events are replayed in one turn of the loop."""
 _ATTEMPTS: Final = 12
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
@@ -57,7 +57,7 @@ class Activator:
         self._unreadable = unreadable
         self._recoveries = asyncio.Semaphore(services.settings.recoveries_max)
         self._archive_recoveries = asyncio.Semaphore(services.settings.recoveries_max)
-        """Recoveries that read the archive queue apart, so that a slow archive holds up no other entity."""
+        """A separate limit for recoveries that read the archive, so that a slow archive delays no other entity."""
 
     async def activate_many(self, entities: Sequence[Entity]) -> None:
         """Activate the entities that have short streams, with one read. Start a task for each of the others."""
@@ -155,7 +155,7 @@ class Activator:
                 services.views.publish(entity.shard.number, pid.type, name, pid.id, entity.sequence, value)
 
     def _give_up(self, entity: Entity, error: JournalError | EventError) -> None:
-        """Gives up opening an entity, and tells each caller what is known."""
+        """Give up the activation after a failed recovery, and fail the entity's calls."""
         services, pid = self._services, str(entity.pid)
         broken: CallError
         if isinstance(error, EventError | JournalCorrupt):
@@ -163,7 +163,7 @@ class Activator:
         else:
             broken = Unavailable(pid, f"the journal cannot be read: {error}")
         without_frames(error)
-        # Its text is in ours already; where it was a method of the user's that raised, people want to see that.
+        # The message already has the error's text. If a user's method raised, its exception is the useful cause.
         broken.__cause__ = error.__cause__ if isinstance(error, EventError) else error
         services.counters.recovery_failures += 1
         _log.error("entity.recovery_failed", entity=entity.stream, why=str(error))
@@ -183,13 +183,15 @@ class Activator:
             return await self._recover(entity, from_archive=True)
 
     async def _recover(self, entity: Entity, *, from_archive: bool) -> Recovery:
-        """The state as the journal gives it; a store that cannot be reached is asked again for some time."""
+        """Recover the entity's state. If the store is unreachable, retry up to ``_ATTEMPTS`` times."""
         services = self._services
         started_s, page_events, attempt = services.loop.time(), services.settings.recovery_page_events, 1
+        events = None if from_archive else without_archive(services.store)
         while True:
             try:
-                with nullcontext() if from_archive else database_only():
-                    recovery = await recover(services.store, entity.entity_type, entity.stream, page_events=page_events)
+                recovery = await recover(
+                    services.store, entity.entity_type, entity.stream, page_events=page_events, events=events
+                )
                 if not entity.ended and entity.actor.__needs_preload__(recovery.state):
                     await entity.actor.__preload__([entity.actor])
                 break
@@ -211,7 +213,7 @@ class Activator:
         return recovery
 
     async def _save_snapshot(self, entity: Entity, recovery: Recovery) -> None:
-        """Saves a snapshot after a slow recovery, so that the next is quicker. Nothing depends on this."""
+        """Save a snapshot after a slow recovery, so that the next one is faster. A failure is only logged."""
         try:
             last = await self._services.store.read_stream(entity.stream, after=recovery.sequence - 1, limit=1)
         except JournalError as error:
@@ -223,7 +225,7 @@ class Activator:
         snapshot = snapshots.make(
             entity.entity_type, entity.stream, recovery.sequence, recovery.time_us, digest, recovery.state
         )
-        # Also if there is none: the next command need not find that out again.
+        # Set even if no snapshot could be made, so that the next command does not try again.
         recovery.from_snapshot = recovery.sequence
         if snapshot is not None:
             snapshots.save(snapshot)

@@ -1,4 +1,4 @@
-"""`PersistentActor`, the base class of entities."""
+"""``PersistentActor``, the base class of entities."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ A = TypeVar("A", bound="PersistentActor[Any, Any]")
 T = TypeVar("T")
 
 _SENDS_MAX: Final = 4096
-"""The number of messages that one command may send at most: the journal numbers them."""
+"""The most messages that one command may send. The journal has this many message numbers for each command."""
 _REMINDER_NAME_MAX_CHARS: Final = 256
 _COMMAND_MAX_BYTES: Final = 32_000_000
 """The most that one command may store. It is one transaction, which holds up the other entities of the node."""
@@ -56,10 +56,10 @@ class PersistentActor(Generic[S, E]):
     functions of the state and their arguments, and cannot await.
 
     The entity type is stored under the name of the class. To choose another name, or to keep the stored name when you
-    rename the class, write `class Pool(PersistentActor[...], name="pool")`.
+    rename the class, write ``class Pool(PersistentActor[...], name="pool")``.
 
-    By default the events of a deleted entity are kept for ever. With `keep_deleted=timedelta(days=30)` in the class
-    line, they are removed 30 days after the deletion. Only the `Deleted` event stays, so that versions never repeat.
+    By default the events of a deleted entity are kept for ever. With ``keep_deleted=timedelta(days=30)`` in the class
+    line, they are removed 30 days after the deletion. Only the ``Deleted`` event stays, so that versions never repeat.
     """
 
     entity_type: ClassVar[EntityType | None] = None
@@ -69,7 +69,7 @@ class PersistentActor(Generic[S, E]):
     __keep__: ClassVar[timedelta | None] = None
     """The age of a checkpoint or deletion at which the records before it are removed."""
     __keeps_deletion__: ClassVar[bool] = False
-    """True if retention never removes the last deletion, because the outside has seen the entity's versions."""
+    """True if retention keeps the last ``Deleted`` event, so that versions that callers have seen never repeat."""
     __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
     """For built-in entities: converts a command's name and JSON from the inbox into its arguments, or returns ``None``
     if the JSON has the command's own parameters."""
@@ -78,12 +78,11 @@ class PersistentActor(Generic[S, E]):
 
         @classmethod
         def __declares__(cls) -> tuple[Self, S, E]:
-            """Declares, for type checkers only, what they may infer from the class, as ``actorkit.testing.given``
-            does."""
+            """Tell type checkers the state and event types of the class, for ``actorkit.testing.given``."""
             ...
 
     def attach(self, entity: Decider) -> None:
-        """Binds the instance to its entity. actorkit calls this at activation; applications do not."""
+        """Bind the instance to its entity. actorkit calls this at activation; applications do not."""
         self._entity = entity
 
     def __init_subclass__(
@@ -119,7 +118,7 @@ class PersistentActor(Generic[S, E]):
 
     @property
     def state(self) -> S:
-        """The current state, including this command's events. Only `@applies` methods may change it."""
+        """The current state, including this command's events. Only ``@applies`` methods may change it."""
         state: S = self._entity.state
         return state
 
@@ -127,7 +126,7 @@ class PersistentActor(Generic[S, E]):
     def version(self) -> int:
         """The number of the latest event, including those that this command has emitted; 0 before the first.
 
-        A command that only calls `send`, `remind` or `forget` also takes a number, after it has returned.
+        A command that only calls ``send``, ``remind`` or ``forget`` also takes a number, after it has returned.
         """
         return self._entity.sequence
 
@@ -145,7 +144,10 @@ class PersistentActor(Generic[S, E]):
         return EntityContext(self.__deciding())
 
     def __deciding(self, does: str = "") -> Decision:
-        """The decision in progress; where the handler ``does`` something, that of a command."""
+        """Return the decision of this entity's running handler. Raises ``RuntimeError`` if there is none.
+
+        ``does`` describes an action that only a command may take, such as "emits events". With it, a query raises too.
+        """
         decision = here.decision
         if type(decision) is not Decision or decision.entity is not self._entity:
             raise RuntimeError(
@@ -163,7 +165,7 @@ class PersistentActor(Generic[S, E]):
     # ------------------------------------------------------------------------------------------------ what it decides
 
     def emit(self, *events: E) -> None:
-        """Records events and applies them to the state at once.
+        """Record events and apply them to the state at once.
 
         All events, messages and reminders of one command are stored atomically, and the reply is sent once they are
         durable. The state receives a decoded copy of each event, exactly as a replay would.
@@ -202,7 +204,7 @@ class PersistentActor(Generic[S, E]):
                         "return None."
                     )
             except Exception as error:
-                # Whatever the handler makes of it, the state may be half changed.
+                # The state may be half changed, so the command fails even if the handler catches the error.
                 decision.error = decision.failure(error)
                 raise
             entity.sequence += 1
@@ -212,12 +214,12 @@ class PersistentActor(Generic[S, E]):
     @overload
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
-        """Returns a reference to another entity or to a workflow run, for use with `send` and `remind`.
+        """Return a reference to another entity or to a workflow run, for use with ``send`` and ``remind``.
 
         Its calls cannot be awaited inside an entity.
 
         Args:
-            cls: An entity class, or a function marked with `@workflow`.
+            cls: An entity class, or a function marked with ``@workflow``.
             id: The id of the entity or run.
 
         Raises:
@@ -230,18 +232,18 @@ class PersistentActor(Generic[S, E]):
         return EntityReference(NOWHERE, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 
     def send(self, call: Coroutine[Any, Any, object]) -> None:
-        """Sends a command to another entity: `self.send(self.get(Wallet, "ann").deposit(5))`.
+        """Send a command to another entity: ``self.send(self.get(Wallet, "ann").deposit(5))``.
 
         The message is stored in the outbox together with this command's events. It is delivered even after a crash and
         takes effect once. Messages from one entity to another are handled in order. The reply is discarded. If the
-        receiver rejects the message, `actorkit messages list` shows it.
+        receiver rejects the message, ``actorkit messages list`` shows it.
 
         Args:
-            call: A command call on a reference from `get`. Do not await it.
+            call: A command call on a reference from ``get``. Do not await it.
 
         Raises:
             Overloaded: Too many messages already wait for the same receiver.
-            TypeError: `call` is not a command call.
+            TypeError: ``call`` is not a command call.
         """
         decision = self.__deciding("sends messages")
         target, stored = decision.stored(call)
@@ -261,20 +263,20 @@ class PersistentActor(Generic[S, E]):
         after: timedelta | None = None,
         at: datetime | None = None,
     ) -> None:
-        """Schedules a command: `self.remind("expire r1", self.release("r1"), after=timedelta(hours=1))`.
+        """Schedule a command: ``self.remind("expire r1", self.release("r1"), after=timedelta(hours=1))``.
 
         The reminder is durable. Its command runs once, at the given time or as soon as a node is up afterwards. A time
-        in the past means at once. Give exactly one of `after` and `at`.
+        in the past means at once. Give exactly one of ``after`` and ``at``.
 
         Args:
-            name: Identifies the reminder within this entity. Scheduling the same name again replaces it, and `forget`
+            name: Identifies the reminder within this entity. Scheduling the same name again replaces it, and ``forget``
                 cancels it.
             call: A call of a command, usually one of this entity's own. Do not await it.
             after: The delay.
             at: The time, with a time zone.
 
         Raises:
-            TypeError: `call` is not a command call, or an argument has the wrong type.
+            TypeError: ``call`` is not a command call, or an argument has the wrong type.
             ValueError: The name or the time is invalid.
         """
         decision = self.__deciding("sets reminders")
@@ -291,18 +293,18 @@ class PersistentActor(Generic[S, E]):
             after = at - from_unix_us(decision.time_us)
         if not isinstance(after, timedelta):
             raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
-        # What is due already is due now, which is later than any that has come due before: a reminder is known by its
-        # name and its time.
+        # A time in the past becomes just after now. The journal identifies a reminder by its name and time, so the
+        # time must differ from that of every reminder that has already been due.
         at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
         _, stored = decision.stored(call)
         self.__count(decision, stored)
         decision.reminders[name] = Reminder(name, at_us, stored)
 
     def forget(self, name: str) -> None:
-        """Cancels a reminder. Does nothing if there is none.
+        """Cancel a reminder. Does nothing if there is none.
 
         Args:
-            name: The name that was given to `remind`.
+            name: The name that was given to ``remind``.
         """
         decision = self.__deciding("cancels reminders")
         decision.size_bytes += len(name) + _RECORD_BYTES
@@ -335,9 +337,9 @@ class PersistentActor(Generic[S, E]):
         decision.attach(StartsStream(entity.sequence, deletes=True))
 
     def __checkpoint__(self) -> bool:
-        """For built-in entities: appends the whole state as an event, so that ``__keep__`` can remove earlier ones.
+        """For built-in entities: append the whole state as an event, so that ``__keep__`` can remove earlier ones.
 
-        Returns false, and does nothing, if the state is too large for an event or the journal refuses retention.
+        Return False, and do nothing, if the state is too large for an event or the journal rejects retention.
         """
         decision, entity = self.__deciding("writes checkpoints"), self._entity
         entity_type = entity.entity_type
@@ -371,7 +373,7 @@ class PersistentActor(Generic[S, E]):
             self.__too_large(decision)
 
     def __too_large(self, decision: Decision) -> None:
-        """Fails the command, even if its handler catches the error: a part of its events must not be stored."""
+        """Fail a command that exceeds the size limit, even if its handler catches the error."""
         if self.__size_is_limited__:
             error = ValueTooLarge(
                 f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
@@ -381,18 +383,18 @@ class PersistentActor(Generic[S, E]):
             raise error
 
     def __itself__(self) -> EntityReference:
-        """The reference by which ``self.release`` in a handler makes calls, to be sent or reminded of."""
+        """Return a reference to this entity. Through it, ``self.release(...)`` in a handler creates a call."""
         return EntityReference(NOWHERE, self.__deciding().entity.pid, self._entity.entity_type.handlers)
 
 
 _OWN_NAMES: Final = frozenset(
     name for cls in (PersistentActor, EntityReference) for name in vars(cls) if not name.startswith("__")
 ) - {"delete"}
-"""Names that the library uses, in actors or in references to them."""
+"""The attribute names of ``PersistentActor`` and of references, which a subclass must not define."""
 
 
 def _namespace(cls: type[Any]) -> Mapping[str, Any]:
-    """The names that are visible where the class is defined, for annotations that are strings.
+    """Return the local names that are visible where the class is defined, to resolve string annotations.
 
     A class in a function refers to that function's locals, which only its frame knows.
     """

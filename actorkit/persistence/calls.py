@@ -1,7 +1,7 @@
-"""Calls: ``pool.reserve(3)`` as a value, and its way to the entity and back.
+"""A call such as ``pool.reserve(3)`` is an object that travels to the entity and brings the reply back.
 
-A call does nothing by itself. Outside of entities it is awaited, once; a command may ``send`` it, or be ``remind``-ed
-of it. It knows how far it has come, because that decides how it ends when its deadline passes.
+Creating a call sends nothing. Outside entities it is awaited, once. Inside a command it is passed to ``send`` or
+``remind``. A call tracks its progress, which decides the error that it raises when its deadline passes.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ _SHARE: Final = "Put code that handlers share in a plain method, and use a @work
 Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
 """The progress of a call.
 
-- ``made``: nobody has asked for it yet.
-- ``queued``: not begun, or begun and surely undone: nothing of it exists.
-- ``running``: its handler has run, or another node has it: what it decided may be stored, or is.
-- ``ended``: the caller has its answer.
+- ``made``: the call has not been awaited or sent yet.
+- ``queued``: the call has had no effect so far, so it can safely fail or be sent elsewhere.
+- ``running``: its handler has run, or another node has the call, so its effects may be stored.
+- ``ended``: the caller has been answered.
 """
 
 
@@ -49,34 +49,34 @@ class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
     signature: Signature
     name: str
     invoke: Any
-    """The function, as ``Signature.taking_copies`` gives it."""
+    """The user's method. It is wrapped, where necessary, so that it gets copies of mutable arguments."""
 
 
 class CallTarget(Protocol):
-    """The taker of calls: the region of this process."""
+    """The object to which a call is given when it is awaited. On a node, this is the ``Region``."""
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """Sends a call on its way; the future ends in its reply, or in an error below ``CallError``.
+        """Send a call, and return a future for its reply or its ``CallError``.
 
-        Raises ``RuntimeError`` for one that has begun before.
+        Raises ``RuntimeError`` if the call has already begun.
         """
         ...
 
 
 class RemoteCaller(Protocol):
-    """The other node that has sent a call."""
+    """The link from a call to the other node that sent it."""
 
     def ended(self, call: Call[Any]) -> None:
-        """Called once, as soon as the call's future is done. It is much cheaper than a callback of the future."""
+        """Note that the call's future is done. This is called once, and is much cheaper than a future's callback."""
         ...
 
     def hand_back(self, call: Call[Any]) -> None:
-        """Returns a call that this node cannot run."""
+        """Return a call that this node cannot run to its sender, which routes it again."""
         ...
 
 
 class _Nowhere:
-    """The target of calls that are made within entities."""
+    """The target of calls that are created inside a handler. They can be sent as messages, but not awaited."""
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         raise RuntimeError(
@@ -88,9 +88,9 @@ NOWHERE: Final = _Nowhere()
 
 
 class Call(Coroutine[Any, Any, R]):
-    """One call: whom, what, with which arguments; and, once it has begun, the future that its caller waits for.
+    """One call of a command or query: the entity, the handler, the arguments, and the future for the reply.
 
-    For ``await``, tasks and ``gather`` it is a coroutine like any other.
+    ``await``, tasks and ``gather`` treat it as a coroutine.
     """
 
     __slots__ = (
@@ -116,9 +116,9 @@ class Call(Coroutine[Any, Any, R]):
 
     future: asyncio.Future[Any]
     bucket: Bucket
-    """The one of ``Deadlines`` that the call stands in while it is under way."""
+    """The bucket of ``Deadlines`` that holds the call until it ends or expires."""
     begun_s: float
-    """The time when its caller has begun it, by the loop's time; at whichever node that was."""
+    """The loop's time at which the caller began the call, on this node or another one."""
     deadline: float
     """The time when the call expires, by the loop's time."""
 
@@ -132,7 +132,7 @@ class Call(Coroutine[Any, Any, R]):
         deadline_s: float | None = None,
         trace: Trace = NO_TRACE,
     ) -> None:
-        """``args`` are as ``Signature.bind`` gives them; nobody changes them."""
+        """``args`` is the result of ``Signature.bind``, and must not be changed afterwards."""
         self.target = target
         self.pid = pid
         self.handler = handler
@@ -141,16 +141,17 @@ class Call(Coroutine[Any, Any, R]):
         self.deadline_s = deadline_s
         self.progress: Progress = "made"
         self.attempt = 1
-        """Greater than 1 when it may have been executed before: then it is looked up in the journal first."""
+        """Greater than 1 if the call may already have been executed. It is then looked up in the journal first."""
         self.trace = trace
         self.command_id = ""
-        """The call's id: given once, however often the call is sent."""
+        """The id of the call, which stays the same when the call is resent."""
         self.order = 0
-        """Grows with each call that enters its region."""
+        """The call's position among all calls that have entered its region. It restores their order after a re-routing.
+        """
         self.fence: tuple[int, int] | None = None
-        """The shard of the run whose step this is, if any, and the epoch since which the run's node has owned it."""
+        """The shard and the tenure of a caller that acts as the owner of a shard. See ``fencing.py``."""
         self.remote: RemoteCaller | None = None
-        """``None`` for a call that was made on this node."""
+        """The link to the node that sent the call. ``None`` if the call was made on this node."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
@@ -168,12 +169,12 @@ class Call(Coroutine[Any, Any, R]):
         if self.trace is NO_TRACE and ambient.get() is not NO_TRACE:
             self.trace = capture.trace()
         future = self.target.begin(self)
-        # An answer that is there at once waits for the next turn of the loop, or such calls would starve others.
+        # Even an immediate answer waits for the next turn of the loop, so that such calls do not starve other tasks.
         return _after_others(future) if future.done() else future.__await__()
 
     def send(self, value: Any, /) -> Any:
         steps = self._begun()
-        # An error that comes from there refers to this frame, and would by it refer to itself.
+        # An error's traceback refers to this frame. With ``self`` in it, the error would be in a reference cycle.
         del self
         return steps.send(value)
 
@@ -183,17 +184,17 @@ class Call(Coroutine[Any, Any, R]):
         return steps.throw(kind) if value is None else steps.throw(kind, value, trace)
 
     def close(self) -> None:
-        """Discards a call that has not begun; one that has begun goes on."""
+        """Discard the call if it has not begun. A call that has begun continues."""
         if self.progress == "made":
             self.progress = "ended"
 
     def _begun(self) -> Generator[Any, Any, R]:
-        """Returns the steps of one await, for a task to drive."""
+        """Return the generator that awaits the call, for a task that runs the call as its coroutine."""
         steps = self._steps
         if steps is None:
             steps = self._steps = self.__await__()
         elif self.future.done():
-            # This is the last one. Whoever begins again, as another task, is told.
+            # This is the last step. Another task that runs the same call gets an error.
             self._steps = _awaited_before(self.handler.name)
         return steps
 
@@ -209,23 +210,23 @@ class Call(Coroutine[Any, Any, R]):
 
     @property
     def encoded_args(self) -> bytes:
-        """The arguments as they travel and are stored."""
+        """The serialized arguments, as they are sent to other nodes and stored."""
         return self.handler.signature.encode(self.args)
 
     @property
     def digest(self) -> bytes:
-        """Tells calls of one key with other arguments apart; empty without a key."""
+        """A hash of the handler and the arguments, which detects a reused idempotency key. Empty without a key."""
         return b"" if self.key is None else self.handler.signature.digest(self.args)
 
     # ---------------------------------------------------------------------------------------------------- how it ends
 
     @property
     def has_ended(self) -> bool:
-        """True if its caller has been answered. One that has gone away still wants it done."""
+        """True if the caller has been answered. A call whose caller was cancelled has not ended, and must still run."""
         return self.progress == "ended" or (self.future.done() and not self.future.cancelled())
 
     def reply(self, reply: object) -> None:
-        """Answers the caller; a caller that has gone, or whose deadline has passed, is not answered."""
+        """End the call with a reply. The reply is dropped if the caller was cancelled or its deadline has passed."""
         self.progress = "ended"
         self.bucket.pop(self, None)
         if not self.future.done():
@@ -234,7 +235,10 @@ class Call(Coroutine[Any, Any, R]):
                 self.remote.ended(self)
 
     def fail(self, error: CallError) -> None:
-        """Ends the call with an error, and its deadline with it."""
+        """End the call with an error. A retryable error becomes ``OutcomeUnknown`` if an earlier attempt may have run.
+
+        ``HandlerFailed`` is passed on as it is.
+        """
         self.progress = "ended"
         self.bucket.pop(self, None)
         if self.future.done():
@@ -251,14 +255,14 @@ class Call(Coroutine[Any, Any, R]):
             self.remote.ended(self)
 
     def withdraw(self) -> None:
-        """Ends the call here without an answer; it goes on at another node."""
+        """End this node's copy of a remote call without an answer, because its sender will send it again."""
         self.progress = "ended"
         self.bucket.pop(self, None)
         if self.future.cancel() and self.remote is not None:
             self.remote.ended(self)
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:
-        """Resets the call, so that it is handled again. False: its caller has been answered already."""
+        """Reset the call so that it can be handled again. Return False if its caller has already been answered."""
         if self.has_ended:
             self.progress = "ended"
             return False
@@ -268,7 +272,7 @@ class Call(Coroutine[Any, Any, R]):
         return True
 
     def expire(self, why: str = "its deadline has passed") -> None:
-        """Ends the wait: with ``Unavailable`` where the call surely had no effect, else with ``OutcomeUnknown``."""
+        """Fail the call with ``Unavailable`` if it certainly had no effect, and otherwise with ``OutcomeUnknown``."""
         if self.progress == "queued" or not self.handler.kind.writes:
             self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
         elif not self.future.done():
@@ -276,7 +280,7 @@ class Call(Coroutine[Any, Any, R]):
 
 
 def _after_others(future: asyncio.Future[R]) -> Generator[None, None, R]:
-    # Looked at now: whoever is cancelled meanwhile does not ask for it any more.
+    # Mark the exception as retrieved now, because a caller that is cancelled meanwhile never retrieves it.
     future.exception()
     yield
     try:

@@ -1,8 +1,8 @@
-"""Commands and queries: how they are declared, and how a reference offers them.
+"""The decorators ``@command`` and ``@query``, and the references through which handlers are called.
 
-One class is contract, implementation and client type. In a class, ``@command`` and ``@query`` turn a method into a
-descriptor; on the typed reference that ``get`` returns, the same name is a ``Method`` with the method's parameters,
-which makes calls: ``pool.reserve(3)``.
+One class is contract, implementation and client type. In the class, the decorators turn a method into a descriptor. On
+the typed reference that ``get`` returns, the same name is a ``Method`` with the method's parameters. Calling that, as
+in ``pool.reserve(3)``, creates a ``Call``.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Addressed(Protocol[T_co]):
-    """Something that has an id and can be called, and is no class of entities."""
+    """An object other than an entity class that ``get`` accepts, such as a ``@workflow`` function."""
 
     def reference(self, target: CallTarget, id: str) -> T_co:
-        """A reference whose calls ``target`` takes."""
+        """Return a reference to the instance with this id, whose calls go to ``target``."""
         ...
 
 
 class Method(Generic[P, R]):
-    """A command or query of one entity. `pool.reserve(3)` creates a call, which is sent when it is awaited."""
+    """A command or query of one entity. ``pool.reserve(3)`` creates a call, which is sent when it is awaited."""
 
     __slots__ = ("_deadline_s", "_handler", "_key", "_pid", "_target")
 
@@ -56,13 +56,13 @@ class Method(Generic[P, R]):
         self._deadline_s = deadline_s
 
     def options(self, *, idempotency_key: str | None = None, deadline_s: float | None = None) -> Method[P, R]:
-        """Returns the same method with an idempotency key or a deadline for its calls.
+        """Return the same method with an idempotency key or a deadline for its calls.
 
         Args:
             idempotency_key: 1 to 256 characters, scoped to the entity. Within 24 hours, a command with the same key
                 takes effect once and always gives the same reply, from any caller and across restarts. Reusing the key
-                with other arguments raises `IdempotencyKeyReused`.
-            deadline_s: Seconds after which the call fails. Defaults to `PersistenceSettings.deadline_default_s`.
+                with other arguments raises ``IdempotencyKeyReused``.
+            deadline_s: Seconds after which the call fails. Defaults to ``PersistenceSettings.deadline_default_s``.
 
         Raises:
             TypeError: An option has the wrong type.
@@ -86,10 +86,10 @@ class Method(Generic[P, R]):
         return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s or self._deadline_s)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Creates a call. Nothing is sent until it is awaited.
+        """Create a call. Nothing is sent until it is awaited.
 
         Returns:
-            A coroutine that returns the handler's reply, or raises a `CallError`.
+            A coroutine that returns the handler's reply, or raises a ``CallError``.
 
         Raises:
             TypeError: The arguments do not match the method's signature.
@@ -98,12 +98,12 @@ class Method(Generic[P, R]):
         return Call(self._target, self._pid, self._handler, bound, self._key, self._deadline_s, capture.trace())
 
     def begin(self, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[R]:
-        """Sends a call at once, without awaiting it.
+        """Send a call at once, without awaiting it.
 
         Calls from one sender to one entity are handled in the order in which they were begun.
 
         Returns:
-            A future for the reply or the `CallError`. Cancelling the future does not cancel the call.
+            A future for the reply or the ``CallError``. Cancelling the future does not cancel the call.
         """
         call = self(*args, **kwargs)
         assert isinstance(call, Call)
@@ -114,7 +114,7 @@ class Method(Generic[P, R]):
 
 
 class HandlerDeclaration(Generic[A, P, R]):
-    """The mark that ``@command`` and ``@query`` leave in the class; the class's declaration is built from it."""
+    """The descriptor that ``@command`` or ``@query`` puts in a class. ``EntityType`` builds a ``Handler`` from it."""
 
     def __init__(self, kind: Kind, function: Callable[..., Any], *, name: str | None = None) -> None:
         if name is not None and not (isinstance(name, str) and name.isidentifier()):
@@ -162,13 +162,14 @@ def command(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P
 @overload
 def command(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
 def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
-    """Declares an entity method as a command.
+    """Declare an entity method as a command.
 
-    A command checks its arguments against the state, and may then `emit` events, `send` messages and schedule reminders
-    with `remind`. It is a plain `def` with type annotations. Its reply is sent once its effects are durable.
+    A command checks its arguments against the state, and may then ``emit`` events, ``send`` messages and schedule
+    reminders with ``remind``. It is a plain ``def`` with type annotations. Its reply is sent once its effects are
+    durable.
 
-    Raising `Rejected` discards everything that the command has emitted or sent. To record a failure, emit an event and
-    return instead.
+    Raising ``Rejected`` discards everything that the command has emitted or sent. To record a failure, emit an event
+    and return instead.
 
     Args:
         function: The method, when the decorator is used without parentheses.
@@ -176,7 +177,7 @@ def command(function: Any = _OMITTED, *, name: str | None = None) -> Any:
             give its old name here, so that pending messages, reminders, idempotency keys and workflow steps stay valid.
 
     Raises:
-        DeclarationError: The method is `async`, or its signature cannot be serialized.
+        DeclarationError: The method is ``async``, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], COMMAND, name=name)
     return declare if function is _OMITTED else declare(function)
@@ -189,17 +190,17 @@ def query(function: Callable[Concatenate[A, P], R]) -> HandlerDeclaration[A, P, 
 @overload
 def query(*, name: str) -> Callable[[Callable[Concatenate[A, P], R]], HandlerDeclaration[A, P, R]]: ...
 def query(function: Any = _OMITTED, *, name: str | None = None) -> Any:
-    """Declares an entity method as a query, which reads the state and is never stale.
+    """Declare an entity method as a query, which reads the state and is never stale.
 
-    A query is a plain `def` with type annotations, and cannot emit events. Its reply is sent once all the events that
+    A query is a plain ``def`` with type annotations, and cannot emit events. Its reply is sent once all the events that
     it reflects are durable.
 
     Args:
         function: The method, when the decorator is used without parentheses.
-        name: The name under which calls are sent and recorded, as for `command`.
+        name: The name under which calls are sent and recorded, as for ``command``.
 
     Raises:
-        DeclarationError: The method is `async`, or its signature cannot be serialized.
+        DeclarationError: The method is ``async``, or its signature cannot be serialized.
     """
     declare = partial(HandlerDeclaration[Any, ..., Any], QUERY, name=name)
     return declare if function is _OMITTED else declare(function)

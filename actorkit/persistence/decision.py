@@ -26,7 +26,7 @@ __all__ = ["Decider", "Decision", "current_decision", "without_frames"]
 
 
 class Decider(Protocol):
-    """The entity that decides: a live one, or one that a test has made."""
+    """The entity that a handler runs on: an ``Entity``, or the testing kit's stand-in for one."""
 
     pid: PersistenceId
     stream: str
@@ -35,29 +35,29 @@ class Decider(Protocol):
     sequence: int
 
     def new_id(self) -> str:
-        """32 hexadecimal digits that nobody else gets."""
+        """Return a new unique id of 32 hexadecimal digits."""
         ...
 
     def may_use(self, feature: Feature) -> bool:
-        """False if the journal is known to refuse the feature."""
+        """Return False if the journal is known to reject the feature."""
         ...
 
     def check_channel(self, target: str) -> None:
-        """Raises ``Overloaded`` where too many messages wait for that stream."""
+        """Raise ``Overloaded`` if too many of this entity's messages are waiting for the stream ``target``."""
         ...
 
 
 class Decision(msgspec.Struct, eq=False):
-    """One call being handled: time, ids and the log for its handler, and what that has decided so far.
+    """One execution of a handler, and everything that the handler has produced so far.
 
-    Whoever makes one and runs it sets ``logs.here.decision`` to it for as long as anything belongs to it.
+    The code that runs a decision must set ``logs.here.decision`` to it until the result has been processed.
     """
 
     entity: Decider
     call: Call[Any]
     time_us: int
     settles: Settlement | None = None
-    """The message or reminder that is handled, if it is one."""
+    """The message or reminder that is being handled, if any. Storing the decision removes it from the outbox."""
     events: list[NewEvent] = []
     sends: list[Sending] = []
     reminders: dict[str, Reminder] = {}
@@ -65,12 +65,12 @@ class Decision(msgspec.Struct, eq=False):
     """The size of the events, messages and reminders so far."""
     attachments: Sequence[Attachment] = ()
     made: list[Call[Any]] = []
-    """Calls that the handler has made: each must come to be used."""
+    """The calls that the handler has created. It must pass each one to ``send`` or ``remind``."""
     reply: Any = None
     encoded: bytes = b""
-    """The reply as it is stored, and travels; empty where a query has a plain one."""
+    """The serialized reply. It is empty if a query's reply is an immutable value that needs no copy."""
     error: CallError | None = None
-    """The error that the call ends with, if not with its reply."""
+    """The error that the caller gets instead of the reply, if any."""
     has_returned: bool = False
     effects: Sequence[Callable[[], None]] = ()
     """Messages to plain actors (deprecated), which leave with the reply."""
@@ -79,28 +79,28 @@ class Decision(msgspec.Struct, eq=False):
     span_trace: Trace | None = None
     """The call's trace with the command's own span as the parent, if it has a span."""
     is_too_large: bool = False
-    """True if the command has failed for its size. Getting there may have used up the lease and the deadline."""
+    """True if the command failed by exceeding the size limit. Its handler may have outlasted the lease and deadline."""
 
     def attach(self, attachment: Attachment) -> None:
         """Commit an attachment with this decision, in place of an earlier one of its class."""
         self.attachments = (*(each for each in self.attachments if type(each) is not type(attachment)), attachment)
 
     def log_fields(self) -> dict[str, str]:
-        """Returns the fields of every line that is written in this decision."""
+        """Return the fields that every log line of this handler carries."""
         trace = self.call.trace
         trace_id = trace.trace_parent or trace.correlation
         return {"entity": self.entity.stream, "command": self.call.command_id, "trace": trace_id}
 
     @property
     def has_decided(self) -> bool:
-        """True if there is anything to store, besides how the call ended."""
+        """True if the handler has emitted an event, sent a message, or set or cancelled a reminder."""
         return bool(self.events or self.sends or self.reminders)
 
     def context_values(self) -> dict[str, str]:
         return self.call.trace.context if self.nested_context is None else self.nested_context
 
     def caused(self) -> Trace:
-        """Returns the trace of a message, a reminder or a run that this command causes."""
+        """Return the trace of a message, a reminder or a run that this command causes."""
         trace, cause = self.span_trace or self.call.trace, self.call.command_id
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
@@ -108,7 +108,7 @@ class Decision(msgspec.Struct, eq=False):
         return Trace(self.call.trace.correlation or cause, cause, trace.trace_parent, origin)
 
     def stored(self, call: object) -> tuple[str, bytes]:
-        """The stream that a call of the handler's goes to, and the call as it is stored."""
+        """Return the target stream and the serialized form of a call that was passed to ``send`` or ``remind``."""
         if not isinstance(call, Call):
             raise TypeError(
                 f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."
@@ -130,7 +130,7 @@ class Decision(msgspec.Struct, eq=False):
         return target, encode_stored_call(stored)
 
     def run(self, actor: Any) -> None:
-        """Runs the handler; ``reply`` or ``error`` is then what its caller gets."""
+        """Run the handler, and store its result in ``reply`` or ``error``."""
         call = self.call
         try:
             reply = call.handler.invoke(actor, *call.args)
@@ -141,36 +141,38 @@ class Decision(msgspec.Struct, eq=False):
                         "self.remind(...). Put code that handlers share in a plain method."
                     )
             if self.error is None:
-                # Its caller gets what it would get at another node, or if the command came again.
+                # The caller gets a decoded copy, exactly as it would from another node or after a retry.
                 encoding = call.handler.signature.reply
                 if call.handler.kind.writes:
                     self.encoded, self.reply = encoding.store(reply, "the reply")
                 else:
                     self.encoded, self.reply = encoding.keep(reply, "the reply")
         except (Rejected, Overloaded) as rejection:
-            # Where it was raised is nobody's business, and would keep all that the handler had at hand.
+            # Callers need no traceback, which would keep the handler's local variables in memory.
             rejection.__traceback__ = rejection.__context__ = rejection.__cause__ = None
             self.error = self.error or self._as_sent(rejection)
         except (KeyboardInterrupt, SystemExit):
             raise
-        except BaseException as error:  # noqa: BLE001 - whatever a handler raises ends its call
+        except BaseException as error:  # noqa: BLE001 - any exception of a handler fails its call
             self.error = self.error or self.failure(error)
         finally:
             self.has_returned = True
 
     def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
-        """The rejection as its caller gets it, wherever that is."""
+        """Return the rejection after a round trip through its stored form, so that local and remote callers get the
+        same.
+        """
         if isinstance(rejection, Overloaded):
             return rejection
         try:
             stored = encode_rejection(b"", rejection)
             check_size("the rejection", stored)
             return decode_outcome(stored).rejection()
-        except Exception as error:  # noqa: BLE001 - what cannot be encoded is the handler's failure
+        except Exception as error:  # noqa: BLE001 - a rejection that cannot be encoded is the handler's failure
             return self.failure(error)
 
     def failure(self, error: BaseException) -> HandlerFailed:
-        """Returns the error that the caller gets for an exception that is no rejection."""
+        """Return the ``HandlerFailed`` that the caller gets when the handler raises anything but a rejection."""
         why = f"{self.call.handler.name} failed ({type(error).__name__}: {error}), and its changes were discarded"
         failure = HandlerFailed(self.entity.stream, why)
         failure.__cause__ = error
@@ -185,8 +187,11 @@ def current_decision() -> Decision:
 
 
 def without_frames(error: BaseException | None) -> None:
-    """Notes as text where an exception was raised, and lets go of the frames: they refer to all that their callers had
-    at hand, entities and calls among it, and so to the exception itself."""
+    """Replace the tracebacks of an exception and of its causes by notes with their text.
+
+    The frames refer to their local variables, which include entities and calls, and through these to the exception
+    itself. That cycle would keep all of them in memory.
+    """
     while error is not None:
         if error.__traceback__ is not None:
             error.add_note("".join(format_tb(error.__traceback__)).rstrip())

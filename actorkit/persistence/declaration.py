@@ -1,8 +1,8 @@
-"""The declaration of a persistent actor's class, checked once and kept ready for use.
+"""``EntityType``, the analysed and checked form of a ``PersistentActor`` class.
 
-The checks run when the class is defined, so that a program with a wrong declaration does not start: an event that no
-method of the state applies, two events of one name, a field or parameter that cannot be encoded, a handler without
-annotations.
+The checks run when the class is defined, so that a program with a wrong declaration does not start. They find an event
+that the state does not apply, two events of one name, a field or parameter that cannot be serialized, and a handler
+without annotations.
 """
 
 from __future__ import annotations
@@ -29,8 +29,10 @@ from actorkit.serialization.signatures import Signature
 __all__ = ["NO_EVENT", "EntityType", "entity_type_of", "state_and_events"]
 
 NO_EVENT: Final = NewEvent("", 0, b"")
-"""The record of a command that has sent or set something without an event: so it has its place in the stream, by which
-a repetition is recognised."""
+"""The placeholder event of a command that only sends messages or sets reminders.
+
+It gives the command a record in the stream, by which a resent copy of the command is recognised.
+"""
 _DELETED_KIND: Final = Deleted.event_name, Deleted.event_version
 
 
@@ -98,7 +100,9 @@ class EntityType:
             for event, apply in self.appliers.items()
         }
         self._known["", 0] = _nothing, _nothing
-        """The decoder and the applier of each event in its current version, without a detour."""
+        """The decoder and the applier of each event in its current version, by stored name and version, for fast
+        replay.
+        """
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:
@@ -120,21 +124,24 @@ class EntityType:
             ) from error
 
     @cached_property
-    def forms(self) -> dict[str, Schema]:
-        """The forms of its events as they are stored, by their names; and what its methods take, give and publish,
-        by theirs with a dot before it, where another release could misread that."""
+    def schemas(self) -> dict[str, Schema]:
+        """The schema of each event, by its stored name, and of each method whose values another release could misread.
+
+        A method's key is its name with a leading dot. Its schema covers the arguments and the reply, or the published
+        value.
+        """
         methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published
         sent = {f".{name}": schema_of(each.as_record()) for name, each in methods.items() if each.depends_on_schema}
         return sent | {name: schema_of(event) for name, event in self.codec.by_name.items()}
 
     @cached_property
     def encoded_schemas(self) -> dict[str, str]:
-        """The text that the journal stores for each of ``forms``."""
-        return {name: encode_schema(form) for name, form in self.forms.items()}
+        """The schemas of events and methods, as the text that the journal stores."""
+        return {name: encode_schema(schema) for name, schema in self.schemas.items()}
 
     @cached_property
     def command_schemas(self) -> list[tuple[str, str]]:
-        """The stored name and the form of each command."""
+        """The stored name and the encoded schema of each command."""
         return [
             (name, encode_schema(schema_of(handler.signature.as_record())))
             for name, handler in sorted(self.by_stored_name.items())
@@ -149,15 +156,15 @@ class EntityType:
         return self.state()
 
     def fold(self, state: Any, stream: str, events: Sequence[StoredEvent], after: int) -> None:
-        """Folds as ``fold_page`` does, for events that are at hand one by one."""
+        """Apply a sequence of stored events to the state, as ``fold_page`` does for a page."""
         self.fold_page(state, stream, EventPage.of(events), after)
 
     def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:
-        """Applies events as they were read, the first of which follows the event with sequence ``after``.
+        """Apply a page of stored events to ``state``, whose last event has the sequence ``after``.
 
-        Events before a deletion are skipped. Returns the number of the others.
+        Events before a deletion are skipped. Return the number of events that were applied.
 
-        Raises ``EventError`` for one that cannot be used, ``JournalCorrupt`` for a gap.
+        Raises ``EventError`` for an event that cannot be decoded or applied, and ``JournalCorrupt`` for a gap.
         """
         sequences, kinds, payloads = page.sequences, page.kinds, page.payloads
         if not sequences:
@@ -196,7 +203,7 @@ class EntityType:
             return len(payloads)
         number = len(payloads) - length_hint(left) - 1
         sequence, (name, version), payload = sequences[number], kinds[number], payloads[number]
-        # If it is the event that is no good, this says what is wrong with it.
+        # If the event cannot be decoded, this raises the more precise error.
         self.codec.decode(name, version, payload, stream=stream, sequence=sequence)
         why = f"applying it to {self.state.__qualname__} failed: {failure!r}"
         raise UndecodableEvent(stream, sequence, name, version, why) from failure
@@ -207,7 +214,7 @@ def _nothing(*_: object) -> None:
 
 
 def entity_type_of(cls: type[Any]) -> EntityType:
-    """The declaration of a concrete persistent actor. Raises ``DeclarationError`` for any other class."""
+    """Return the ``EntityType`` of a concrete entity class. Raises ``DeclarationError`` for any other class."""
     declared: EntityType | None = getattr(cls, "entity_type", None)
     if not isinstance(declared, EntityType) or declared.cls is not cls:
         name = getattr(cls, "__qualname__", repr(cls))
@@ -219,8 +226,7 @@ def entity_type_of(cls: type[Any]) -> EntityType:
 
 
 def state_and_events(cls: type[Any], base: type[Any]) -> tuple[type[State], tuple[type[Event], ...]] | None:
-    """Returns the types that the class gives for ``PersistentActor[State, Events]``; ``None`` where that is left open
-    for subclasses."""
+    """Return the type arguments of ``PersistentActor[State, Events]``, or ``None`` for a generic base class."""
     for candidate in getattr(cls, "__orig_bases__", ()):
         if get_origin(candidate) is not base:
             continue

@@ -1,4 +1,4 @@
-"""What this node knows of the journal's features. Handlers cannot wait, so they ask here and not the store."""
+"""This node's cache of the optional features that the journal uses. Handlers read it, since they cannot await."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
-from actorkit.journal.removal import removal_store
 from actorkit.persistence.attachments import Attachment
 
 __all__ = ["JournalFeatures", "UsesFeature"]
 
 _log = structlog.get_logger("actorkit.persistence")
 
-_REFUSAL_S: Final = 10.0
-"""How long handlers do without a feature that the journal has refused, before they ask for it again."""
+_RETRY_AFTER_S: Final = 10.0
+"""The time for which handlers do without a feature that the journal has rejected, before they ask again."""
 
 
 class UsesFeature(Attachment, frozen=True):
@@ -38,41 +38,41 @@ class JournalFeatures:
         self._now_s = now_s
         self._used: dict[Feature, int] = {}
         """The generation of the journal in which each feature was last seen. A fail-over may lose the mark."""
-        self._refused_until_s: dict[Feature, float] = {}
+        self._rejected_until_s: dict[Feature, float] = {}
 
     async def load(self) -> None:
-        """Reads the features that the journal uses already."""
-        for feature in await self._store.features() if removal_store(self._store) is not None else ():
+        """Read the features that the journal already uses."""
+        for feature in await self._store.features() if parts_of(self._store).removals is not None else ():
             self._add(feature)
 
     def _add(self, feature: Feature) -> None:
         self._used[feature] = self._store.generation
-        self._refused_until_s.pop(feature, None)
+        self._rejected_until_s.pop(feature, None)
 
     def was_used(self, feature: Feature) -> bool:
         return feature in self._used
 
     def is_on(self, feature: Feature) -> bool:
-        """True if records that need the feature may be appended now."""
+        """Return True if records that need the feature may be appended now."""
         return self._used.get(feature) == self._store.generation
 
     def may_try(self, feature: Feature) -> bool:
-        """False if the journal has recently refused the feature."""
-        return feature not in self._refused_until_s or self._now_s() >= self._refused_until_s[feature]
+        """Return False if the journal has recently rejected the feature."""
+        return feature not in self._rejected_until_s or self._now_s() >= self._rejected_until_s[feature]
 
     async def turn_on(self, feature: Feature) -> str:
-        """Returns why the journal refuses the feature, or an empty text. Raises ``JournalError``."""
+        """Turn the feature on. Return the journal's reason if it rejects that, or else "". Raises ``JournalError``."""
         try:
-            if removal_store(self._store) is None:
+            if parts_of(self._store).removals is None:
                 raise ConfigurationError(
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."
                 )
             await self._store.use_feature(feature)
         except ConfigurationError as error:
-            if feature not in self._refused_until_s:
+            if feature not in self._rejected_until_s:
                 _log.warning("journal.feature_unavailable", feature=feature, why=str(error))
-            self._refused_until_s[feature] = self._now_s() + _REFUSAL_S
+            self._rejected_until_s[feature] = self._now_s() + _RETRY_AFTER_S
             return str(error)
         self._add(feature)
         return ""

@@ -1,18 +1,23 @@
-"""The history of an entity, read from the journal without disturbing the live one: its state at a version or at a
-time; and, for people, each of its events, who caused it, and the state after it."""
+"""Read an entity's past from the journal, without involving the active entity.
+
+``read_past`` gives the state at a version or a time. ``read_history`` lists the events for people, each with its cause
+and the state after it.
+"""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Callable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from types import SimpleNamespace
 from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import VersionNotReached
 from actorkit.ids import PersistenceId
+from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
@@ -26,14 +31,13 @@ from actorkit.serialization.untyped import restored
 
 __all__ = ["HistoryEntry", "Past", "plain", "read_history", "read_past"]
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _PAGE_EVENTS: Final = 200
 
 S = TypeVar("S")
 
 
 class Past(msgspec.Struct, Generic[S], frozen=True):
-    """A past state of an entity, as `ActorSystem.state_at` returns it."""
+    """A past state of an entity, as ``ActorSystem.state_at`` returns it."""
 
     state: S
     """The state."""
@@ -53,19 +57,21 @@ async def read_past(
     page_events: int,
     version: int | None = None,
     time_us: int | None = None,
+    events: EventReader | None = None,
 ) -> tuple[Past[Any], Any]:
-    """The state after event ``version``, or after the last event not later than ``time_us``, or (neither) the newest.
+    """Return the state after event ``version``, or at the time ``time_us``, or else the newest state.
 
-    With it comes an actor that has this state, for its published methods. Raises ``VersionNotReached`` for a version in
-    the future, ``EventError`` and ``JournalError`` as recovery does.
+    The second result is an actor with that state, whose published methods can be called. ``events`` is passed to
+    ``recover``. Raises ``VersionNotReached`` for a future version, and ``EventError`` or ``JournalError`` if recovery
+    fails.
     """
     recovery = await recover(
-        store, entity_type, stream, page_events=page_events, max_sequence=version, max_time_us=time_us
+        store, entity_type, stream, page_events=page_events, max_sequence=version, max_time_us=time_us, events=events
     )
     if version is not None and recovery.sequence < version:
         raise VersionNotReached(stream, version, recovery.sequence)
     actor = entity_type.cls()
-    # It stands in for a live entity: enough for methods that only look at the state.
+    # A stand-in for an active entity is enough for methods that only read the state.
     actor.attach(SimpleNamespace(pid=PersistenceId.parse(stream), state=recovery.state, sequence=recovery.sequence))
     return Past(recovery.state, recovery.sequence, recovery.time_us, recovery.is_deleted), actor
 
@@ -77,18 +83,18 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """The event's number, and the entity's version after it."""
     time: datetime
     event: str
-    """The event's name; empty where a command has sent or set something without an event."""
+    """The event's name. It is empty for a command that only sent messages or set reminders."""
     fields: dict[str, Any]
     by: str
-    """The command that has emitted it."""
+    """The name of the command that emitted the event."""
     command: str
-    """The id of that call, shared by all of its events."""
+    """The id of the call that emitted the event. All events of one call share it."""
     cause: str = ""
-    """The id of the call that has led to it, if it was another entity's."""
+    """The id of the call that caused the emitting call, if that one came from another entity."""
     key: str | None = None
     """The call's idempotency key."""
     state: Any = None
-    """The state after it; ``None`` where the entity's class is not known."""
+    """The state after the event, or ``None`` if the entity's class is not available."""
     context: dict[str, str] = {}
     """The values that the caller attached with ``actorkit.context``."""
 
@@ -102,11 +108,11 @@ async def read_history(
     limit: int | None = None,
     shown: Callable[[Any], Any] | None = None,
 ) -> AsyncIterator[HistoryEntry]:
-    """The events after version ``after``, as plain values; at most ``limit``.
+    """Yield up to ``limit`` events after version ``after``, as plain values.
 
-    ``shown`` converts each state, which the next event changes in place; the default is ``plain``.
+    ``shown`` converts each state, which the next event changes in place. The default is ``plain``.
 
-    Raises ``EventError`` for an event that the class cannot use, and what reading the journal raises.
+    Raises ``EventError`` for an event that the class cannot apply, and ``JournalError`` if a read fails.
     """
     state = None
     if entity_type is not None and (start := await _start_after_removal(store, stream)) > after:
@@ -123,7 +129,7 @@ async def read_history(
 
 
 async def _start_after_removal(store: Store, stream: str) -> int:
-    """The first version whose state is known, if retention has removed the beginning of the stream; otherwise 0."""
+    """Return the first version whose state is known if retention has removed the first events, and otherwise 0."""
     first = await store.read_stream(stream, after=0, limit=1)
     if not first or first[0].sequence == 1:
         return 0
@@ -142,7 +148,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: 
         fields = msgspec.msgpack.decode(record.payload, ext_hook=restored)
     return HistoryEntry(
         version=record.sequence,
-        time=_EPOCH + timedelta(microseconds=record.time_us),
+        time=from_unix_us(record.time_us),
         event=record.type,
         fields=plain(fields),
         by=metadata.handler,
@@ -155,7 +161,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: 
 
 
 def plain(value: Any) -> Any:
-    """A state or an event as JSON could have it, and as it is now."""
+    """Return a copy of a state or an event that contains only JSON types. Sealed values are hidden."""
     try:
         converted = msgspec.to_builtins(value, str_keys=True, enc_hook=_shown)
     except TypeError:
@@ -164,7 +170,7 @@ def plain(value: Any) -> Any:
 
 
 def _with_text_keys(value: Any) -> Any:
-    """JSON has no keys such as ``None`` or a tuple."""
+    """Convert all dictionary keys to text, because JSON has no keys such as ``None`` or a tuple."""
     if isinstance(value, dict):
         return {str(key): _with_text_keys(each) for key, each in cast("dict[object, Any]", value).items()}
     return [_with_text_keys(each) for each in cast("list[Any]", value)] if isinstance(value, list | tuple) else value

@@ -21,7 +21,7 @@ def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
 
 
 def delete_if_possible(actor: PersistentActor[Any, Any]) -> bool:
-    """Delete the entity. False: the journal refuses deletions, because a node of release 0.1.1 is running.
+    """Delete the entity. Return False if the journal rejects deletions, because a node of 0.1.1 is running.
 
     The first attempt on such a journal fails the command. So call this from a reminder, which is retried.
     """

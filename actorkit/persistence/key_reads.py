@@ -12,7 +12,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol
 
 from actorkit.errors import JournalError
-from actorkit.journal.bulk import UNDECIDED, AskedKey, bulk_store
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import UNDECIDED, AskedKey
 
 __all__ = ["KeyAsker", "KeyReads"]
 
@@ -24,19 +26,19 @@ class KeyAsker(Protocol):
     """An entity whose calls wait for their keys to be looked up."""
 
     def keys_wanted(self, calls_max: int) -> list[AskedKey]:
-        """Returns the keys to read for up to this many waiting calls. Called just before the read begins."""
+        """Return the keys to read for up to this many waiting calls. Called just before the read begins."""
         ...
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
-        """Takes the answers of ``BulkStore.find_keys``, or its error."""
+        """Receive the result of ``BulkReads.find_keys`` for the asked keys, or its error."""
         ...
 
 
 class KeyReads:
-    """The reader of keys. An entity is in its queue at most once."""
+    """Looks up the idempotency keys of many entities in shared reads. An entity is in its queue at most once."""
 
-    def __init__(self, store: object, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
-        self._store = bulk_store(store)
+    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
+        self._store = parts_of(store).bulk
         self._begin_task = begin_task
         self._queue: deque[KeyAsker] = deque()
         self._readers = 0

@@ -17,14 +17,14 @@ from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from actorkit.errors import JournalError, Overloaded, Unavailable
 from actorkit.journal.archive.segments import fingerprint
-from actorkit.journal.bulk import UNDECIDED, AskedKey
+from actorkit.journal.records import UNDECIDED, AskedKey
 from actorkit.persistence.calls import Call
 from actorkit.persistence.services import EntityServices
 
 __all__ = ["KeyedEntity", "Keys", "Recalled"]
 
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
-"""The stored outcome of a call that has come before, or that it has not, or why it cannot be taken."""
+"""The result of checking a call: the stored outcome of an earlier execution, ``"new"``, or a capacity error."""
 
 _FINGERPRINT_BYTES: Final = len(fingerprint(""))
 _SINGLE_READS_MAX: Final = 8
@@ -32,7 +32,7 @@ _SINGLE_READS_MAX: Final = 8
 
 
 class KeyedEntity(Protocol):
-    """The entity whose keys these are."""
+    """The activation whose idempotency keys a ``Keys`` object tracks."""
 
     @property
     def stream(self) -> str: ...
@@ -48,18 +48,18 @@ class KeyedEntity(Protocol):
 
 
 class Keys:
-    """Tells which keys one activation's entity has seen. A ``KeyAsker``."""
+    """Tracks which idempotency keys one entity has seen. Implements ``KeyAsker``."""
 
     __slots__ = ("_count", "_entity", "_fingerprints", "_is_counted", "_services", "known", "pending")
 
     def __init__(self, services: EntityServices, entity: KeyedEntity, *, has_keys: bool) -> None:
-        """``has_keys``: the journal may have keys of the entity."""
+        """``has_keys`` is False if the journal is known to have no key for the entity."""
         self._services = services
         self._entity: KeyedEntity | None = entity
         self.pending: dict[str, bytes] = {}
         """The outcomes that are being committed, by key."""
         self.known: dict[str, bytes | Literal["new"]] = {}
-        """The answers of the last look-up, kept up to date."""
+        """The result of the last look-up for each key, updated by the commands that have been handled since."""
         self._fingerprints = None if has_keys else bytearray()
         """The fingerprints of all the entity's keys, or ``None`` if they are not all known."""
         self._count = None if has_keys else 0
@@ -68,7 +68,7 @@ class Keys:
         """True if the last look-up has refreshed the count."""
 
     def close(self) -> None:
-        """Frees the memory, and leaves the waiting calls alone from now on, because the activation has ended."""
+        """Free the fingerprints and stop touching the waiting calls, because the activation has ended."""
         self._entity = None
         self._drop_fingerprints()
 
@@ -79,9 +79,9 @@ class Keys:
     # ------------------------------------------------------------------------------------------------------ in memory
 
     def recall(self, call: Call[Any], key: str) -> Recalled | None:
-        """Says from memory whether the call has come before. ``None`` means that its key must be looked up."""
+        """Return what memory knows about the call's key, or ``None`` if the key must be looked up in the journal."""
         if call.fence is not None and call.attempt == 1:
-            # A workflow step says itself when it may have come before.
+            # A fenced caller sets ``attempt`` itself when its call may already have run.
             return "new"
         found = self.pending.get(key) or self.known.get(key)
         if found is None:
@@ -98,7 +98,7 @@ class Keys:
         return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
 
     def remember(self, call: Call[Any], key: str, outcome: bytes) -> None:
-        """Notes an outcome that is about to be committed. The entity takes it out of ``pending`` once it is stored."""
+        """Record an outcome that is about to be committed. The gate removes it from ``pending`` once it is stored."""
         self.pending[key] = outcome
         if key in self.known:
             self.known[key] = outcome
@@ -131,11 +131,11 @@ class Keys:
             if key is None or key in known or call.progress != "queued":
                 continue
             if key in pending:
-                # It may be stored, and so leave ``pending``, just after the read has missed it.
+                # The key may be stored, and so leave ``pending``, just after the read has missed it.
                 known[key] = pending[key]
             elif call.fence is None or call.attempt > 1:
                 known[key] = "new"
-                # The keys of steps never expire.
+                # The keys of fenced calls never expire.
                 wanted.append((stream, key, since_us if call.fence is None else 0))
         return wanted
 
@@ -164,7 +164,7 @@ class Keys:
         return limit > 0 and (self._count is None or self._count >= limit)
 
     async def _finish_look_up(self, entity: KeyedEntity, undecided: list[AskedKey]) -> None:
-        """Reads the keys that the group read has left open, until their outcomes fill the memory for them."""
+        """Read the keys that the group read left undecided, until their outcomes reach ``keys_in_memory_max_bytes``."""
         store, room_bytes = self._services.store, self._services.settings.keys_in_memory_max_bytes
         some: list[AskedKey] = []
         try:
@@ -178,7 +178,7 @@ class Keys:
                 if room_bytes <= 0 or self._entity is None:
                     break
             if self._needs_count:
-                # Stored keys expire unseen. A pending key that is stored during the read counts twice until the next.
+                # Count again, since stored keys expire. A key that is stored during the read may count twice.
                 some = [(entity.stream, key, 0) for key, found in self.known.items() if found == "new"]
                 pending = len(self.pending)
                 self._count = pending + await store.count_keys(entity.stream, since_us=self._window_start_us(entity))
@@ -190,7 +190,7 @@ class Keys:
             entity.handle_waiting()
 
     def _fail(self, entity: KeyedEntity, asked: Sequence[AskedKey], error: JournalError) -> None:
-        """Fails the waiting calls whose keys could not be looked up. The others go on."""
+        """Fail the waiting calls whose keys could not be looked up, and let the other calls continue."""
         keys = {key for _, key, _ in asked}
         for key in keys:
             self.known.pop(key, None)

@@ -1,8 +1,8 @@
-"""Messages: calls that entities have sent, or want to be reminded of, on their way to whoever handles them.
+"""Deliveries: the calls that bring stored messages and reminders to the entity that handles them.
 
-They are in the journal until the append of their handling deletes them. So a message acts once, however often it is
-delivered. What one entity sends to another forms a *lane*, whose first messages travel together, as one call of
-``DELIVERY``; a reminder travels in the same way, from the entity to itself. Pure.
+A message stays in the outbox until the append of its handling removes it. So it takes effect once, however often it is
+delivered. The messages from one entity to another form an ordered channel, whose first messages travel together as one
+call of ``DELIVERY``. A reminder travels in the same way, from the entity to itself. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ __all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", 
 
 
 class _Delivery:
-    """The call that brings messages; declared like any other, so that it travels like any other."""
+    """Declares the signature of a delivery, so that it can be sent to other nodes like any other call."""
 
     def deliver(self, sender: str, reminder: str | None, calls: tuple[tuple[int, bytes], ...]) -> None:
-        """Delivers messages; ``calls`` are numbered as the journal has them, each a ``StoredCall``."""
+        """Deliver messages. Each item of ``calls`` is a message's number in the outbox and its ``StoredCall``."""
 
 
 DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
-"""The handler that every entity has, under the empty name."""
+"""The handler of deliveries. Every entity has it, under the empty name."""
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
@@ -42,16 +42,16 @@ POSTED: Final = "inbox/"
 
 
 class Delivered(msgspec.Struct, frozen=True):
-    """One message, as it is to be handled."""
+    """One decoded message of a delivery, ready to be handled."""
 
     call: Call[Any]
     settles: Settlement
     is_last: bool
-    """True for the last of the messages that came together: its answer stands for all."""
+    """True for the last message of the delivery. Its answer is the answer to the whole delivery."""
 
 
 def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivered]:
-    """The messages of a delivery, in order. Raises ``Unavailable`` at one that this program cannot handle."""
+    """Yield the messages of a delivery in order. Raises ``Unavailable`` at one that this program cannot handle."""
     sender, reminder, calls = delivery.args
     for number, data in calls:
         stored: StoredCall | None = None
@@ -69,7 +69,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         except Exception as error:
             what = "a message" if stored is None else f"{stored.handler!r}"
             why = f"{what} from {sender} cannot be handled by this version of the program: {error}"
-            # Not ``HandlerFailed``: the next release may be here at any moment, and is not to wait for an hour.
+            # Not ``HandlerFailed``, whose retries back off to an hour: a release that can handle it may start soon.
             raise Unavailable(str(delivery.pid), why) from error
         call: Call[Any] = Call(NOWHERE, delivery.pid, handler, args)
         call.progress = "running"
@@ -79,7 +79,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
 
 
 def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[Handler, tuple[Any, ...]]:
-    """Returns the handler and the arguments for a row of the inbox. Raises ``TypeError`` if the row is unsuitable."""
+    """Return the handler and the arguments for a row of the inbox. Raises ``TypeError`` if the row is unsuitable."""
     convert = entity_type.cls.__posted__
     args = None if convert is None else convert(command, arguments.removeprefix("\ufeff"))
     handler = entity_type.by_stored_name.get(command)
@@ -92,6 +92,6 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
 
 
 def settlements_of(delivery: Call[Any]) -> list[Settlement]:
-    """Lists what is settled by handling the messages of a delivery."""
+    """Return the outbox entries that handling the messages of a delivery removes."""
     sender, reminder, calls = delivery.args
     return [Settlement(sender, number, reminder) for number, _ in calls]

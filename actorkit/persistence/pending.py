@@ -8,7 +8,8 @@ from hashlib import blake2b
 from typing import Final
 
 from actorkit.errors import PendingCallMismatch
-from actorkit.journal.protocols import KeptStore, Row, Store
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Row, Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import BUILT_IN_COMMANDS, POSTED
 from actorkit.persistence.records import StoredCall, decode_stored_call
@@ -31,12 +32,12 @@ _OTHER_PARAMETERS: Final = (
 
 
 def commands_digest(types: Iterable[EntityType]) -> str:
-    """Changes whenever a program's commands or their parameters do."""
+    """Return a hash that changes whenever a program's commands or their parameters change."""
     return blake2b(repr([(each.name, each.command_schemas) for each in types]).encode(), digest_size=8).hexdigest()
 
 
 async def check_pending(store: Store, declared: Mapping[str, EntityType | None]) -> None:
-    """Reads the whole outbox. Raises ``PendingCallMismatch`` if ``declared`` has no command for some of its calls."""
+    """Read the whole outbox. Raises ``PendingCallMismatch`` if ``declared`` has no command for some of its calls."""
     counts = Counter[tuple[str, str]]()
     first: dict[tuple[str, str], tuple[str, str, str]] = {}
     async for sender, data in _pending(store):
@@ -46,7 +47,7 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
             # A newer version of actorkit may have written it. The relay logs it when it is due.
             continue
         entity_type = declared.get(call.target.partition("/")[0])
-        # A posted command that does not fit is dead-lettered, so it stops no start.
+        # An incompatible command from the inbox is dead-lettered, so it must not prevent the start.
         if entity_type is None or sender.startswith(POSTED):
             continue
         if (problem := _problem(entity_type, call)) is not None:
@@ -63,7 +64,7 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
 
 
 def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | None:
-    """Why the call cannot be delivered, and the remedy."""
+    """Return why a stored call cannot be delivered, and the remedy. Return ``None`` if it can be delivered."""
     handler = entity_type.by_stored_name.get(call.handler) or BUILT_IN_COMMANDS.get(call.handler)
     if handler is None or not handler.kind.is_sendable:
         return "no command has this name", _NO_COMMAND.format(name=call.handler)
@@ -75,17 +76,18 @@ def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | Non
 
 
 async def _pending(store: Store) -> AsyncIterator[tuple[str, bytes]]:
-    """The sender and the encoded call of each message and reminder."""
-    if not isinstance(store, KeptStore):
+    """Yield the sender and the encoded call of each message and reminder in the outbox."""
+    parts = parts_of(store)
+    if (maintenance := parts.maintenance) is None:
         # Other stores can only list the first messages of each ordered channel.
-        page = await store.read_due(range(store.shards), until_us=_END_OF_TIME_US, limit=_DUE_MAX, skip=())
+        page = await parts.outbox.read_due(range(store.shards), until_us=_END_OF_TIME_US, limit=_DUE_MAX, skip=())
         for due in page.items:
             for _, data in due.calls:
                 yield due.stream, data
         return
     starts: dict[str, Row] = {"message": (b"", b"", 0), "reminder": (b"", b"")}
     for table, after in starts.items():
-        while rows := await store.read_rows(table, after=after, limit=_PAGE_ROWS):
+        while rows := await maintenance.read_rows(table, after=after, limit=_PAGE_ROWS):
             for row in rows:
                 yield row[0].decode(), row[-1]
             after = rows[-1][: len(after)]

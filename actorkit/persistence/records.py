@@ -1,4 +1,4 @@
-"""Records that are stored beside events: who caused them, how their command ended, and the calls that it sent.
+"""The stored formats that accompany events: their metadata, their command's outcome, and the calls that it sent.
 
 All are MessagePack arrays, kept small because every event carries them.
 """
@@ -33,7 +33,7 @@ __all__ = [
 
 
 class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The origin of an event: who caused it. Its time, epoch and idempotency key are columns of their own."""
+    """The command that emitted an event, and its causes. The time, epoch and idempotency key are separate columns."""
 
     command_id: str
     handler: str
@@ -43,7 +43,10 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: int = 0
     """The node's hybrid logical clock: greater than the stamp of every cause. 0 in records of earlier releases."""
     origin: Origin | None = None
-    """Must stay the last field, because the stores index its last bytes. Add new fields to ``Origin``."""
+    """The call's context and cause. It must stay the last field, because the stores index its last bytes.
+
+    Add new fields to ``Origin`` instead.
+    """
 
     @property
     def context(self) -> dict[str, str]:
@@ -51,7 +54,7 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
-    """The end of a command: a reply, or a refusal (then ``code`` is set)."""
+    """The stored result of a command: a reply, or a rejection if ``code`` is set."""
 
     digest: bytes
     """The digest of the handler and its arguments, where the command had an idempotency key."""
@@ -65,7 +68,7 @@ class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A call that was sent, or that an entity wants to be reminded of."""
+    """The stored form of a message or a reminder: a call to be made later."""
 
     target: str
     """The stream of the entity that is called."""
@@ -78,7 +81,7 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     tries: int = 0
     """The number of times that a reminder's command has failed."""
     digest: bytes = b""
-    """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
+    """The digest of the arguments. A release that drops unknown ones uses it to check that they had their defaults."""
     origin: Origin | None = None
 
 
@@ -91,7 +94,7 @@ class _CommandId(msgspec.Struct, array_like=True, gc=False):
 _decode_command_ids = msgspec.msgpack.Decoder(list[_CommandId]).decode
 _encoder = msgspec.msgpack.Encoder()
 _KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(CommandOutcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
-"""An outcome without a digest around its reply: most are of that form. (MessagePack itself never uses 0xc1.)"""
+"""The bytes before and after the reply in an outcome without a digest. MessagePack never uses the byte 0xc1."""
 
 encode_metadata: Callable[[Metadata], bytes] = _encoder.encode
 encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
@@ -101,13 +104,13 @@ decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(Comm
 
 
 def metadata_of(command_id: str, handler: str, trace: Trace, stamp: int) -> bytes:
-    """Encodes the ``Metadata`` of a command. A command without an origin takes no byte for it."""
+    """Encode the ``Metadata`` of a command. A command without an origin takes no byte for it."""
     fields = command_id, handler, trace.correlation or command_id, trace.causation, trace.trace_parent, stamp
     return _encoder.encode(fields if trace.origin is None else (*fields, trace.origin))
 
 
 def stamp_of(metadata: bytes) -> int:
-    """Returns a record's stamp, or 0 if it has none. Damaged metadata is left for the record's readers to report."""
+    """Return a record's stamp, or 0 if it has none. Damaged metadata is left for the record's readers to report."""
     try:
         return decode_metadata(metadata).stamp
     except (msgspec.MsgspecError, ValueError):
@@ -115,7 +118,7 @@ def stamp_of(metadata: bytes) -> int:
 
 
 def command_ids_of(metadata: bytes, count: int) -> list[str] | None:
-    """Returns the command ids in the concatenated metadata of ``count`` records, or ``None`` if it is anything else."""
+    """Return the command ids in the concatenated metadata of ``count`` records, or ``None`` if it is anything else."""
     array_header = b"\xdd" + count.to_bytes(4)
     try:
         return list(map(attrgetter("command_id"), _decode_command_ids(array_header + metadata)))
@@ -124,16 +127,17 @@ def command_ids_of(metadata: bytes, count: int) -> list[str] | None:
 
 
 def encode_outcome(digest: bytes, reply: bytes) -> bytes:
-    """Encodes the outcome of a command that has replied; ``reply`` is MessagePack already, made by the handler's
-    signature."""
+    """Encode the outcome of a command that has replied. ``reply`` is already serialized."""
     if not digest:
         return _KEYLESS_HEAD + reply + _KEYLESS_TAIL
     return _encoder.encode(CommandOutcome(digest, msgspec.Raw(reply)))
 
 
 def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:
-    """Encodes the outcome of a refused command. Raises ``TypeError``, ``ValueError`` or ``OverflowError`` where a part
-    of the refusal has no stored form."""
+    """Encode the outcome of a rejected command.
+
+    Raises ``TypeError``, ``ValueError`` or ``OverflowError`` if a part of the rejection cannot be serialized.
+    """
     attributes = {name: tagged(value, name) for name, value in vars(rejected).items()}
     args = tuple(tagged(value, "an argument") for value in rejected.args)
     return _encoder.encode(CommandOutcome(digest, code=rejected.code, args=args, attributes=attributes))

@@ -1,8 +1,7 @@
-"""Recovery: snapshot plus tail gives the state that all events give.
+"""Recovery rebuilds an entity's state from a snapshot and the events after it.
 
-It reads through the store's protocol and nothing else; the same function serves activation, ``state_at`` and settling
-after a failed append. It starts at the newest deletion or checkpoint, unless a snapshot is at hand, and never
-reads the archive for events before that one.
+The same function serves activation, reconciliation and ``state_at``. Without a snapshot it begins at the newest stream
+start (a deletion or a checkpoint), and never reads the archive for events before that.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Any
 import msgspec
 
 from actorkit.errors import ConfigurationError, EventError, JournalCorrupt
-from actorkit.journal.archive.loading import recent_events_only
+from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
@@ -26,23 +25,23 @@ __all__ = ["Recovery", "recover"]
 
 
 class Recovery(msgspec.Struct):
-    """A state as the journal gives it, and how it was come by."""
+    """A state that was rebuilt from the journal, with figures about the recovery."""
 
     state: Any
     sequence: int = 0
     time_us: int = 0
     events_read: int = 0
     from_snapshot: int = 0
-    """The sequence of the snapshot that was used; 0: none."""
+    """The sequence of the snapshot that was used, or 0 if none was."""
     ignored: list[tuple[int, str]] = []
-    """Snapshots that were not used, by sequence, and why."""
+    """The sequence of each snapshot that could not be used, with the reason."""
     size_bytes: int = 0
     """The stored size of the snapshot and the events after it."""
     is_deleted: bool = False
     """True if the last event is a deletion."""
 
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
-        """Goes on with the events of a page."""
+        """Apply the next page of events to the state."""
         if page.sequences:
             applied = entity_type.fold_page(self.state, stream, page, self.sequence)
             self.is_deleted = page.kinds[-1][0] == DELETED.type
@@ -59,27 +58,31 @@ async def recover(
     page_events: int,
     max_sequence: int | None = None,
     max_time_us: int | None = None,
+    events: EventReader | None = None,
 ) -> Recovery:
-    """The state of a stream: now, or after its last event not later than the given sequence and time.
+    """Return a stream's newest state, or its state at the limits ``max_sequence`` and ``max_time_us``.
 
-    Raises ``EventError`` for an event that cannot be used, ``JournalCorrupt`` for a gap, ``ConfigurationError`` for a
-    past that retention has removed, and what reading raises.
+    ``events`` replaces ``store`` for the reads that may need the archive.
+
+    Raises ``EventError`` for an event that cannot be applied, ``JournalCorrupt`` for a gap, ``ConfigurationError`` for
+    a past that retention has removed, and ``JournalError`` if a read fails.
     """
-    recovery = await _start(store, entity_type, stream, max_sequence, max_time_us)
+    events = store if events is None else events
+    recovery = await _start(store, events, entity_type, stream, max_sequence, max_time_us)
 
-    async def skip_to_origin() -> bool:
-        origin = await newest_origin(store, stream, max_sequence, max_time_us)
-        if origin <= recovery.sequence + 1:
+    async def skip_to_start() -> bool:
+        start = await newest_origin(store, stream, max_sequence, max_time_us)
+        if start <= recovery.sequence + 1:
             return False
-        recovery.state, recovery.sequence, recovery.size_bytes = entity_type.new_state(), origin - 1, 0
+        recovery.state, recovery.sequence, recovery.size_bytes = entity_type.new_state(), start - 1, 0
         return True
 
-    replay = partial(_replay, store, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
+    replay = partial(_replay, store, events, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
     try:
-        await replay(None if recovery.sequence else skip_to_origin)
+        await replay(None if recovery.sequence else skip_to_start)
     except (EventError, JournalCorrupt):
-        # Events before an origin may be unreadable, and retention may be removing them.
-        if not await skip_to_origin():
+        # Events before a stream start may be unreadable, and retention may be removing them.
+        if not await skip_to_start():
             if max_sequence is not None or max_time_us is not None:
                 await _check_not_removed(store, stream, max_sequence)
             raise
@@ -90,11 +93,11 @@ async def recover(
 
 
 async def _check_not_removed(store: Store, stream: str, version: int | None) -> None:
-    """Raises ``ConfigurationError`` if retention has removed the first events. Call it when a past is out of reach."""
-    if origin := await newest_origin(store, stream, None, None):
+    """Raise ``ConfigurationError`` if the requested past state is missing because retention removed its events."""
+    if start := await newest_origin(store, stream, None, None):
         first = await store.read_stream(stream, after=0, limit=1)
         if first and first[0].sequence > 1:
-            known = first[0].sequence if first[0].type in STREAM_START_NAMES else origin
+            known = first[0].sequence if first[0].type in STREAM_START_NAMES else start
             if version is None or version < known:
                 raise _removed(stream, version, known)
 
@@ -106,27 +109,27 @@ def _removed(stream: str, version: int | None, known: int) -> ConfigurationError
 
 async def _replay(
     store: Store,
+    events: EventReader,
     entity_type: EntityType,
     stream: str,
     recovery: Recovery,
     page_events: int,
     max_sequence: int | None,
     max_time_us: int | None,
-    skip_to_origin: Callable[[], Awaitable[bool]] | None,
+    skip_to_start: Callable[[], Awaitable[bool]] | None,
 ) -> None:
-    """Applies the events after ``recovery``. Only a long or archived stream is worth the search for an origin."""
+    """Apply the events after ``recovery.sequence``. Call ``skip_to_start`` only if the stream is long or archived."""
     ahead: dict[int, asyncio.Future[EventPage]] = {}
-    """Reads that are under way, by the sequence after which they begin."""
+    """The reads in progress, by the sequence after which they begin."""
 
-    def read(after: int) -> Coroutine[Any, Any, EventPage]:
+    def read(after: int, reader: EventReader = events) -> Coroutine[Any, Any, EventPage]:
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)
-        return store.read_events(stream, after=after, limit=limit)
+        return reader.read_events(stream, after=after, limit=limit)
 
-    if skip_to_origin is not None:
-        with recent_events_only():
-            first = await read(0)
+    if skip_to_start is not None:
+        first = await read(0, parts_of(store).recent)
         has_holes = bool(first.sequences) and first.sequences[-1] != len(first.sequences)
-        has_skipped = (first.more or has_holes) and await skip_to_origin()
+        has_skipped = (first.more or has_holes) and await skip_to_start()
         if not has_skipped and not has_holes:
             ahead[0] = asyncio.get_running_loop().create_future()
             ahead[0].set_result(first)
@@ -148,8 +151,8 @@ async def _replay(
             if not page.more:
                 recovery.fold(entity_type, stream, page)
                 break
-            # Two pages are read while this one is folded, which blocks the loop. Where the second begins follows from
-            # there being no gaps; it is given up where the first turns out shorter.
+            # Read two pages ahead while this one is applied, which blocks the loop. Sequences have no gaps, so the
+            # start of the second page is known. That read is cancelled if the first page turns out shorter.
             last = page.sequences[-1]
             wanted = (last, last + page_events) if len(page.sequences) == page_events else (last,)
             for after in ahead.keys() - wanted:
@@ -164,17 +167,21 @@ async def _replay(
 
 
 async def _start(
-    store: Store, entity_type: EntityType, stream: str, max_sequence: int | None, max_time_us: int | None
+    store: Store,
+    events: EventReader,
+    entity_type: EntityType,
+    stream: str,
+    max_sequence: int | None,
+    max_time_us: int | None,
 ) -> Recovery:
-    """The newest usable snapshot, or the empty state."""
+    """Return a recovery that starts from the newest usable snapshot, or from the empty state."""
     ignored: list[tuple[int, str]] = []
     for stored in await store.load_snapshots(stream, max_sequence=max_sequence, max_time_us=max_time_us):
-        with recent_events_only():
-            event = await store.read_stream(stream, after=stored.sequence - 1, limit=1)
+        event = await parts_of(store).recent.read_stream(stream, after=stored.sequence - 1, limit=1)
         if event and event[0].sequence != stored.sequence:
             if await newest_origin(store, stream, max_sequence, max_time_us) > stored.sequence:
                 break
-            event = await store.read_stream(stream, after=stored.sequence - 1, limit=1)
+            event = await events.read_stream(stream, after=stored.sequence - 1, limit=1)
         state = restore_state(entity_type, stored, event[0] if event else None)
         if not isinstance(state, str):
             return Recovery(state, stored.sequence, stored.time_us, 1, stored.sequence, ignored, len(stored.payload))

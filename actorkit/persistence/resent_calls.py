@@ -13,8 +13,7 @@ from operator import sub
 from typing import Any, Final, Literal
 
 from actorkit.errors import JournalError, Unavailable
-from actorkit.journal.archive.loading import recent_events_only
-from actorkit.journal.bulk import bulk_store
+from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import settlements_of
 from actorkit.persistence.records import command_ids_of, decode_metadata
@@ -23,13 +22,13 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["ResentCalls"]
 
 _GAP_MAX_US: Final = 1_000_000
-"""The most that the time between two events counts, because a clock that has jumped leaves a gap too."""
+"""The cap on the time between two events when their age is summed, because a clock that jumps also leaves a gap."""
 _CALLS_AT_ONCE: Final = 512
 """The number of waiting calls among which deliveries are looked up together."""
 
 
 class ResentCalls:
-    """Tells which resent calls have come to one activation's entity before. Created for the first of them."""
+    """Finds out which resent calls one entity has already handled. It exists only while such calls wait."""
 
     __slots__ = ("_closed", "_commands", "_deliveries", "_services", "_stream")
 
@@ -39,16 +38,16 @@ class ResentCalls:
         self._closed = False
         self._commands: dict[str, bytes | Literal["new"]] = {}
         self._deliveries: set[Call[Any]] = set()
-        """The deliveries that have messages to be handled."""
+        """The deliveries in which the last look-up found messages that are not handled yet."""
 
     def close(self) -> None:
-        """Leaves the calls alone from now on, because the activation has ended."""
+        """Make a running look-up leave the calls alone, because the activation has ended."""
         self._closed = True
 
     def recall(self, call: Call[Any]) -> bytes | Literal["new"] | None:
-        """Returns the stored outcome of the call, or that it is new. ``None`` means that it takes a ``look_up``.
+        """Return the call's stored outcome, ``"new"``, or ``None`` if it needs a ``look_up``.
 
-        Each answer of a look-up is good for one use.
+        Each result of a look-up is returned only once.
         """
         if call in self._deliveries:
             self._deliveries.remove(call)
@@ -56,9 +55,10 @@ class ResentCalls:
         return self._commands.pop(call.command_id, None)
 
     async def look_up(self, waiting: Sequence[Call[Any]], sequence: int) -> None:
-        """Asks the store about the first waiting call and others like it. Afterwards the first has ended or is known.
+        """Look up the first waiting call, and the other resent calls of its kind.
 
-        All that the entity has decided must be stored, up to ``sequence``.
+        Afterwards the first call has ended, or ``recall`` knows it. All of the entity's appends up to ``sequence`` must
+        be stored.
         """
         call = waiting[0]
         try:
@@ -71,7 +71,7 @@ class ResentCalls:
                 call.fail(Unavailable(self._stream, f"the journal cannot be read: {error}"))
 
     async def _find_deliveries(self, waiting: Sequence[Call[Any]]) -> None:
-        """Takes the handled messages out of the waiting deliveries, and answers those that have none left."""
+        """Remove the already handled messages from the waiting deliveries, and answer those that become empty."""
         firsts: dict[tuple[str, str | None], Call[Any]] = {}
         for call in islice(waiting, _CALLS_AT_ONCE):
             if call.handler.kind.carries_messages:
@@ -79,18 +79,18 @@ class ResentCalls:
                 firsts.setdefault(call.args[:2], call)
         deliveries = [call for call in firsts.values() if call.attempt > 1]
         settlements = [each for call in deliveries for each in settlements_of(call)]
-        unsettled = iter(await self._services.store.unsettled(settlements))
+        is_pending = iter(await parts_of(self._services.store).outbox.unacknowledged(settlements))
         self._deliveries.clear()
         for delivery in () if self._closed else deliveries:
             sender, reminder, messages = delivery.args
-            if left := tuple(message for message in messages if next(unsettled)):
+            if left := tuple(message for message in messages if next(is_pending)):
                 delivery.args = (sender, reminder, left)
                 self._deliveries.add(delivery)
             elif delivery.progress == "queued":
                 delivery.reply(None)
 
     async def _find_commands(self, calls: Iterable[Call[Any]], last: int) -> dict[str, bytes | Literal["new"]]:
-        """Returns the outcomes of the resent commands, from the entity's events since the first of them began.
+        """Return the outcomes of the resent commands, from the entity's events since the first of them began.
 
         The age of an event is the sum of the times between the events after it, so no two clocks are compared.
         """
@@ -117,20 +117,20 @@ class ResentCalls:
         return found
 
     async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
-        """Returns the times of these events if a quick read shows that none of them has a wanted command id."""
-        store = bulk_store(self._services.store)
-        if store is None or first == 1:
+        """Return the times of these events if a quick read shows that none of them has a wanted command id."""
+        bulk = parts_of(self._services.store).bulk
+        if bulk is None or first == 1:
             return None
-        times_us, metadata = await store.skim_events(self._stream, first=first, last=last)
+        times_us, metadata = await bulk.skim_events(self._stream, first=first, last=last)
         ids = command_ids_of(metadata, last + 1 - first)
         return sorted(times_us) if ids is not None and wanted.isdisjoint(ids) else None
 
     async def _search(
         self, first: int, last: int, wanted: set[str], found: dict[str, bytes | Literal["new"]]
     ) -> list[int]:
-        """Moves the command ids that these events have from ``wanted`` to ``found``. Returns the events' times."""
-        with recent_events_only():
-            page = await self._services.store.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
+        """Move the command ids that these events have from ``wanted`` to ``found``. Returns the events' times."""
+        recent = parts_of(self._services.store).recent
+        page = await recent.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
         for record in page:
             if record.outcome is not None and (id := decode_metadata(record.metadata).command_id) in wanted:
                 found[id] = record.outcome

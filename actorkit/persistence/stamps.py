@@ -1,4 +1,4 @@
-"""A node's hybrid logical clock. Ordered projections merge the shards' logs by its stamps. Pure."""
+"""A node's hybrid logical clock. Ordered projections merge the shards' logs by its stamps."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ __all__ = ["Stamps"]
 
 
 class Stamps:
-    """Stamps each decision above everything that the node has heard of, and not below the wall clock."""
+    """Issues stamps that are greater than every stamp this node has seen, and not less than the wall clock."""
 
     __slots__ = ("last",)
 
@@ -19,6 +19,6 @@ class Stamps:
         return stamp
 
     def observe(self, stamp: int) -> None:
-        """Takes note of a stamp from a call, a reply, or the last record of a shard that was acquired."""
+        """Advance the clock to a stamp from a call, a reply, or the last record of an acquired shard."""
         if stamp > self.last:
             self.last = stamp

@@ -1,4 +1,7 @@
-"""The two built-in events that replace all earlier events of an entity. Recovery starts at the newest of them."""
+"""Stream starts: the deletion and the checkpoint, two built-in events that replace all earlier events.
+
+Recovery begins at the newest of them.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,8 @@ from typing import Any, Final
 
 from msgspec.structs import force_setattr, replace
 
-from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.protocols import Append, Feature, NewEvent, StreamOrigin
+from actorkit.journal.records import DELETED_TYPE
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.state import Apply, State
@@ -68,7 +71,7 @@ class StartsStream(Attachment, frozen=True):
 
 
 class EntityCodec(EventCodec):
-    """Also knows the built-in events. They are not in ``by_name``, which holds the events that have stored schemas."""
+    """An event codec that also knows the built-in events. ``by_name`` omits them, as they have no stored schemas."""
 
     def __init__(self, events: Iterable[type[Event]]) -> None:
         super().__init__(events)
@@ -81,7 +84,7 @@ _ENCODINGS: Final = {event: Encoding(event, event.event_name) for event in (Dele
 
 
 def stream_start_appliers(state: type[State], encoding: Encoding) -> dict[type[Event], Apply]:
-    """The functions that apply the built-in events to a state of this class, whose encoding is given."""
+    """Return the functions that apply the built-in events to a state of this class. ``encoding`` is the state's."""
     return {
         Deleted: lambda target, _: _overwrite(target, state()),
         Checkpoint: lambda target, event: _overwrite(target, encoding.decode(event.state)),

@@ -1,7 +1,7 @@
-"""Entities (a shell): which entities of this process are in memory, and how they come and go.
+"""The table of a node's active entities, with their activation and passivation.
 
-They come with their first call, in crowds where many are asked for, and leave when they were idle for long, when there
-are too many or they take too much room, or when their activation cannot go on.
+An entity is activated by its first call, in a group if many are needed at once. It is passivated when it has been idle
+for long, or when the entities exceed their limits in number or memory.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ __all__ = ["Entities"]
 
 _SWEEP_MIN_S: Final = 0.001
 _SWEEP_MAX_S: Final = 1.0
-"""The longest interval between sweeps: states and remembered keys grow also while no entity comes in."""
-_LOOKS_OF_A_SWEEP: Final = 1_000
-_LOOKS: Final = 64
-"""The number of entities that are looked at in one turn of the loop: by a sweep (about 2 ms), and to make room."""
+"""The longest interval between passivation sweeps. States and keys also grow while no entity is activated."""
+_CHECKS_OF_A_SWEEP: Final = 1_000
+_CHECKS: Final = 64
+"""The number of entities to check for passivation when an activation needs room. A sweep checks more."""
 _QUEUE_TICK_S: Final = 0.1
-"""The interval between checks for entities that wait in vain to come into memory."""
+"""The interval between checks for calls that have waited too long for an activation."""
 _READS_MAX: Final = 2
-"""The most reads for crowds that are under way: the store has the next while the loop folds the one before."""
+"""The most group reads in progress. With two, the store serves the next while the loop replays the last."""
 _ENTITY_BYTES: Final = 1_500
 _MEMORY_PER_STORED_BYTE: Final = 5
-"""The memory that an entity takes besides its state, and that a state takes for each byte of its MessagePack: rough."""
+"""Rough estimates: the memory of an entity without its state, and of a state for each byte of its MessagePack."""
 
 
 class Entities:
-    """All entities of a region that are in memory."""
+    """The active entities of a region."""
 
     def __init__(
         self,
@@ -53,31 +53,31 @@ class Entities:
         type_of: Callable[[str], EntityType],
         unread: Callable[[PersistenceId], None],
     ) -> None:
-        """Begins empty. ``unread`` is told of each entity that leaves because it could not be read."""
+        """``unread`` is called with the id of each entity that is dropped because its recovery failed."""
         self._services = services
         self._settings = settings
         self._name = name
         self._type_of = type_of
         self._unread = unread
         self._reactivate = self.reactivate
-        """Bound once, since every entity keeps it."""
+        """The bound method, created once because every entity keeps a reference to it."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_s = min(max(settings.passivate_after_s / 10, _SWEEP_MIN_S), _SWEEP_MAX_S)
         self._sweeps = 0
-        """The number of sweeps so far: an entity's last use is told in these."""
+        """The number of sweeps so far. It is the unit of time in which an entity's last use is recorded."""
         self._ticker: asyncio.TimerHandle | None = None
         self._gathering = False
         self._reads = 0
         self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
         self._activator = Activator(services, activated=self._activation_ended, unreadable=self._unreadable)
         self._activating: set[Entity] = set()
-        """Entities that have newly come into memory and are not open yet."""
+        """The new entities whose state is still being recovered."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
-        """The entities in memory, the most recently used last."""
+        """The active entities, the most recently used last."""
         self._by_shard: defaultdict[ShardOwnership, dict[PersistenceId, Entity]] = defaultdict(dict)
 
     def close(self) -> None:
-        """Drops all entities, and those that wait to come into memory, whose calls have ended already."""
+        """Drop all entities and pending activations. Their calls must have ended."""
         for timer in (self._sweeper, self._ticker):
             if timer is not None:
                 timer.cancel()
@@ -90,13 +90,13 @@ class Entities:
         return not self._queue and all(entity.idle for entity in self.here.values())
 
     def is_quiet(self, shard: Shard) -> bool:
-        """True if nothing that was begun in the shard waits for the store."""
+        """Return True if no entity of the shard is waiting for a commit or a reconciliation."""
         return all(
             entity.gate.answers is None and entity.predecessor is None for entity in self._by_shard[shard].values()
         )
 
-    def settles(self, shard: Shard) -> bool:
-        """True if an entity of the shard, whose epoch was raised, is still finding out what became of its appends."""
+    def is_reconciling(self, shard: Shard) -> bool:
+        """Return True if the shard's epoch was raised, and an entity is still finding out which appends were stored."""
         if shard.doubtful:
             shard.doubtful = any(entity.predecessor is not None for entity in self._by_shard[shard].values())
         return shard.doubtful
@@ -104,7 +104,7 @@ class Entities:
     # ------------------------------------------------------------------------------------------------- into memory
 
     def take(self, entity: Entity, call: Call[Any]) -> None:
-        """Hands a call to an entity that is in memory: it is handled now, or behind those that wait already."""
+        """Pass a call to an active entity, which handles it at once unless earlier calls are waiting."""
         self.here.move_to_end(entity.pid)
         entity.used = self._sweeps
         if entity.waiting is None:
@@ -116,7 +116,7 @@ class Entities:
             call.fail(Overloaded(what, limit=len(entity.waiting), setting="PersistenceSettings.calls_max"))
 
     def deliver(self, shard: Shard, call: Call[Any]) -> None:
-        """Hands a call to its entity, or queues it until that has come into memory."""
+        """Pass a call to its entity, or queue it until the entity is activated."""
         entity = self.here.get(call.pid)
         if entity is not None:
             self.take(entity, call)
@@ -131,7 +131,7 @@ class Entities:
             call.fail(Overloaded(what, limit=limit, setting="ShardingSettings.buffer_max_calls"))
 
     def resume(self) -> None:
-        """Schedules bringing in the entities that wait; those of one turn of the loop come together."""
+        """Schedule the pending activations. Those that are requested in one turn of the loop form one group."""
         if not self._gathering and self._queue:
             self._gathering = True
             self._services.loop.call_soon(self._activate_group)
@@ -143,7 +143,7 @@ class Entities:
         while len(group) < room and (found := self._queue.next()) is not None:
             shard, calls = found
             if self._too_many:
-                self._shrink(_LOOKS)
+                self._shrink(_CHECKS)
             if len(self.here) >= (bound := 2 * self._settings.entities_max):
                 what = f"the table of active entities on node {self._name}"
                 for call in calls:
@@ -151,7 +151,7 @@ class Entities:
             elif (entity := self._create(calls[0].pid, shard, deque(calls))) is not None:
                 group.append(entity)
         if group:
-            self._shrink(_LOOKS)
+            self._shrink(_CHECKS)
             self._reads += 1
             self._activating.update(group)
             self._services.begin_task(self._recover_group(group), "actorkit.opening")
@@ -170,10 +170,10 @@ class Entities:
         self._ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick) if self._queue else None
 
     def _create(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
-        """A new activation that the calls wait for; ``None``: they have been told why there is none."""
+        """Create an activation with these waiting calls. If its constructor raises, fail them and return ``None``."""
         try:
             entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reactivate, calls)
-        except Exception as error:  # noqa: BLE001 - a constructor may raise anything; its callers are told
+        except Exception as error:  # noqa: BLE001 - the user's constructor may raise anything
             without_frames(error)
             failure = Unavailable(str(pid), f"its constructor raised {error!r}")
             failure.__cause__ = error
@@ -187,7 +187,7 @@ class Entities:
         return entity
 
     def _activation_ended(self, entity: Entity) -> None:
-        """Frees the entity's place among those that are being opened."""
+        """Free the entity's slot among the activations in progress."""
         if entity in self._activating:
             self._activating.discard(entity)
             self.resume()
@@ -198,7 +198,7 @@ class Entities:
         self._unread(entity.pid)
 
     def reactivate(self, ended: Entity) -> None:
-        """Opens the successor of an activation that has ended by itself, and gives it the calls that wait."""
+        """Activate a successor for a failed activation, and give it the waiting calls."""
         waiting, ended.waiting = ended.waiting or deque(), None
         entity = self._create(ended.pid, ended.shard, waiting)
         if entity is None:
@@ -221,18 +221,18 @@ class Entities:
 
     def _sweep(self) -> None:
         self._sweeps += 1
-        self._shrink(_LOOKS_OF_A_SWEEP)
+        self._shrink(_CHECKS_OF_A_SWEEP)
         self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep) if self.here else None
 
-    def _shrink(self, looks: int) -> None:
-        """Removes the least recently used entities while there are too many, or they were not used for long.
+    def _shrink(self, checks: int) -> None:
+        """Passivate the least recently used entities while there are too many, or while they have long been unused.
 
-        Looks at a bounded number of them. What is not idle goes to the end of the line, so the next time goes on with
-        those behind it.
+        At most ``checks`` entities are checked. A busy entity counts as just used, so the next pass starts with the
+        ones after it.
         """
         here = self.here
         before, long_ago = len(here), self._sweeps - self._settings.passivate_after_s / self._sweep_s
-        for _ in range(min(looks, before)):
+        for _ in range(min(checks, before)):
             entity = next(iter(here.values()))
             if entity.used >= long_ago and not self._too_many:
                 return
@@ -242,19 +242,19 @@ class Entities:
                 here.move_to_end(entity.pid)
                 entity.used = self._sweeps
         if len(here) < before:
-            # There may be more that can leave.
-            self._services.loop.call_soon(self._shrink, looks)
+            # More entities may be due for passivation.
+            self._services.loop.call_soon(self._shrink, checks)
 
     def remove(self, entity: Entity) -> None:
-        """Removes an entity from memory: from now on calls go to a new activation."""
+        """Passivate an entity. Later calls go to a new activation."""
         del self.here[entity.pid], self._by_shard[entity.shard][entity.pid]
         self._activation_ended(entity)
         entity.end()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:
-        """Drops the entities of a shard that another node may write, or may have written.
+        """Drop the entities of a shard that another node may write to, or may have written to.
 
-        Returns the calls that have no answer; they are the caller's to look after.
+        Return their unanswered calls, which the caller must route again or fail.
         """
         calls = self._queue.take(shard)
         for entity in list(self._by_shard[shard].values()):

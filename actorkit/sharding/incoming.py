@@ -1,8 +1,8 @@
-"""Incoming (a shell): calls that other regions have sent to the shards that are owned here.
+"""Receives the calls that other nodes send to this node's shards, and sends their replies.
 
-A call runs only where it names the present tenure of its shard; all others are returned. So are those that were taken
-and cannot be run after all, because the shard has moved on: their senders keep the order. A reply or a return is not
-dropped as long as the connection lives, or its sender would wait in vain.
+A call runs only if it names the present tenure of its shard. Any other call is returned to its sender, and so is an
+accepted call whose shard moves before it is answered. The sender restores their order. Replies and returns are never
+dropped while the connection lives, because the sender would wait in vain.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from actorkit.sharding.region import Region
 __all__ = ["Incoming"]
 
 _SMALL_BYTES: Final = 1_000
-"""A reply of this size is always sent: saying that it finds no room would take as much."""
+"""Replies up to this size are sent even if the send queue is full, because an error would be as large."""
 _FILL_REPEATABLE: Final = 0.5
 """How far large replies to queries may fill a send queue, as a share of its bounds. A query can simply be repeated."""
 _FILL_STORED: Final = 4.0
@@ -33,7 +33,7 @@ _FILL_STORED: Final = 4.0
 
 
 class _Sending(msgspec.Struct, eq=False):
-    """One sending of another node's call. Implements ``RemoteCaller``."""
+    """The sender and the number of one received call. Implements ``RemoteCaller``."""
 
     incoming: Incoming
     sender: str
@@ -52,20 +52,20 @@ class _Sending(msgspec.Struct, eq=False):
 
 
 class Incoming:
-    """The owner's side of a region."""
+    """Runs the calls that other nodes send to a region."""
 
     def __init__(self, region: Region, remoting: Remoting) -> None:
         self._region = region
         self._remoting = remoting
         self._taken: defaultdict[str, dict[int, Call[Any]]] = defaultdict(dict)
-        """Calls that were taken and have not ended, by sender and number."""
+        """The accepted calls that have not ended, by sender and number."""
         self._returns: dict[str, dict[int, bool]] = {}
         """Calls to return after this turn of the loop, by sender and number, each with whether it may be stored."""
         self.loop = asyncio.get_running_loop()
         self.ended: deque[tuple[_Sending, Call[Any]]] = deque()
         """Calls that have ended in this turn of the loop. Their replies are sent together after it."""
         self.received = 0
-        """Count of calls received from other nodes, repetitions included."""
+        """The number of calls received from other nodes, including resent ones."""
         remoting.register(RemoteCall, self._take)
 
     def _take(self, peer: Peer, message: RemoteCall) -> None:
@@ -103,13 +103,13 @@ class Incoming:
         call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
-        """Withdraws the sender's calls that have not begun: they come again, and must not overtake others then."""
+        """Withdraw the sender's calls that have not run. It will resend them, and these copies must not overtake."""
         for call in self._taken.pop(sender, {}).values():
             if call.progress == "queued":
                 call.withdraw()
 
     def send_replies(self) -> None:
-        """Replies to the senders of the calls that have ended, except for calls that go on elsewhere."""
+        """Send the replies of the calls that have ended. Withdrawn calls get none."""
         ended, taken = self.ended, self._taken
         try:
             while ended:
@@ -127,11 +127,11 @@ class Incoming:
                 self.loop.call_soon(self.send_replies)
 
     def _reply(self, sender: str, number: int, call: Call[Any], value: object) -> CallError | None:
-        """Sends a reply. Returns the error that the caller gets instead, where it cannot travel or finds no room."""
+        """Send a reply. If it cannot be encoded or queued, return the error that the caller gets instead."""
         try:
             reply = call.handler.signature.reply.encode(value)
-        except Exception as unfit:  # noqa: BLE001 - what cannot be encoded is the handler's failure
-            return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {unfit}")
+        except Exception as failure:  # noqa: BLE001 - a reply that cannot be encoded is the handler's failure
+            return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {failure}")
         writes = call.handler.kind.writes
         fill = (_FILL_STORED if writes else _FILL_REPEATABLE) if len(reply) > _SMALL_BYTES else inf
         try:
@@ -139,7 +139,7 @@ class Incoming:
                 self._remoting.send(sender, RemoteReply(number, reply, None, self._region.stamps.last), fill)
                 or fill == inf
             ):
-                # What is always taken, except where nobody waits for it.
+                # A small reply is dropped only if the connection is gone, and then nobody waits for it.
                 return None
             full = self._remoting.full(sender, fill)
             if not writes:
@@ -148,21 +148,21 @@ class Incoming:
                 f"its reply of {len(reply)} bytes cannot be sent, because {full.what} is full (limit: {full.limit}). "
                 f"Raise {full.setting}"
             )
-        except WireError as unfit:
-            why = f"its reply cannot be sent: {unfit}"
+        except WireError as failure:
+            why = f"its reply cannot be sent: {failure}"
         return OutcomeUnknown(str(call.pid), f"the call was executed, but {why}")
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
-        """Tells the sender, however much waits for it already: there is at most one answer for each of its calls."""
+        """Send an error, even if the send queue is full. That is bounded, because each call gets only one answer."""
         stamp = self._region.stamps.last
         try:
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(error, str(pid)), stamp), inf)
-        except WireError as unfit:
-            unknown = OutcomeUnknown(str(pid), f"its error cannot be sent to the caller: {unfit}")
+        except WireError as failure:
+            unknown = OutcomeUnknown(str(pid), f"its error cannot be sent to the caller: {failure}")
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(unknown, str(pid)), stamp), inf)
 
     def return_call(self, sender: str, number: int, *, acted: bool) -> None:
-        """Returns a call to its sender, with the others of this turn of the loop; the sender puts them in order."""
+        """Return a call to its sender, together with the other calls that are returned in this turn of the loop."""
         if not self._returns:
             self.loop.call_soon(self._send_returns)
         self._returns.setdefault(sender, {})[number] = acted

@@ -1,12 +1,12 @@
 """Messages between regions: calls and their answers, and who owns a shard.
 
-A call names the **tenure** by which its sender knows the owner: the epoch since which the shard has belonged to that
-node alone. So tenures only grow, from owner to owner and at each owner. An owner takes only calls that name its present
-tenure, and returns all others. So
+A call names the **tenure** of the owner that it is sent to: the epoch since which that node alone has owned the shard.
+Tenures only grow. An owner accepts only calls that name its present tenure, and returns all others. This has two
+consequences:
 
-- once a call was returned, none that was sent after it is taken before its sender knows, and none overtakes it;
-- a copy of a call that was stuck on its way, or was left over at a former owner, never runs after another copy was sent
-  elsewhere, and an owner need not look up whether a call that says it is the first copy has been run before.
+- Once a call is returned, all calls that were sent after it are returned too, so none of them overtakes it.
+- A copy of a call that was delayed, or was left at a former owner, never runs after another copy was sent elsewhere.
+  So an owner need not look up a call that is marked as the first attempt.
 
 ::
 
@@ -18,9 +18,9 @@ tenure, and returns all others. So
     former owner
         │ ── ShardReleased(shard) ─────────────────────▶ │   acquire it at once
 
-Who has missed ``ShardsOwned`` reads it in the store, where each member says what it owns. A number belongs to one
-sending of one call: what answers an earlier sending is ignored. Fields are only ever added at the end, with defaults,
-so that two adjacent versions understand each other. Pure.
+A node that has missed ``ShardsOwned`` finds the same facts in the members' heartbeats in the store. A call gets a new
+number each time that it is sent, and answers to earlier numbers are ignored. Fields are only ever added at the end,
+with defaults, so that two adjacent versions understand each other. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ __all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardGivenUp
 TEXT_MAX_CHARS = 2_000
 """Longer explanations of errors are cut when they travel."""
 REMAINING_MAX_S = 1e9
-"""More time than that is not meant, and is refused."""
+"""The longest deadline that a remote call may carry."""
 
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 _Attempt = Annotated[int, msgspec.Meta(ge=1)]
@@ -58,10 +58,10 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """A call on its way to the owner of its shard."""
 
     number: _Count
-    """The number of this sending, given by the sender; the answer names it."""
+    """A number that the sender chooses each time that it sends a call. The answer repeats it."""
     shard: _Count
     tenure: _Count
-    """The tenure that it is meant for: under another one it is returned."""
+    """The owner's tenure, as the sender knows it. An owner with another tenure returns the call."""
     entity_type: str
     entity_id: _EntityId
     handler: str
@@ -71,34 +71,34 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     remaining_s: _Seconds
     """The time that remains for the call, less a margin for the way back."""
     attempt: _Attempt = 1
-    """Greater than 1 when it may have been run before: then it is looked up by its command id."""
+    """Greater than 1 if the call may already have run. The owner then looks it up first."""
     key: str | None = None
     trace: Trace = Trace()
     age_s: _Seconds = 0.0
-    """The time since its caller has begun it: no earlier attempt is older."""
+    """The time since the caller began the call. No earlier attempt is older."""
     digest: bytes = b""
-    """The digest of the call's meaning: a release that knows only some of its parts checks that they mean the same."""
+    """The digest of the arguments. A release that drops unknown ones uses it to check that they had their defaults."""
     fence: tuple[_Count, _Count] | None = None
-    """The shard of the run whose step this is, if any, and the epoch since which the sender has owned it."""
+    """The shard and the tenure of a caller that acts as the owner of a shard. See ``persistence/fencing.py``."""
     stamp: _Count = 0
     """The sender's hybrid logical clock."""
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An error below ``CallError``, in the form that travels. ``kind`` says which; each uses the fields it has."""
+    """A ``CallError`` as it is sent to another node. ``kind`` names the class, and decides which fields are used."""
 
     kind: str
     target: str = ""
-    """The name of what was called, or of what was full; of a refusal its code."""
+    """The name of the called entity, the name of the full queue, or the code of a rejection."""
     why: str = ""
     """The cause; for an overload, the setting that raises the limit."""
     limit: int = 0
     retry_after_s: float = 0.0
     details: bytes = b""
-    """The whole refusal as it is stored, if the error is one."""
+    """The stored form of the rejection, if the error is one."""
 
     def error(self) -> CallError:
-        """The error as it was raised. A kind that is not known here may mean anything."""
+        """Rebuild the error. An unknown kind becomes ``OutcomeUnknown``, because it could mean anything."""
         known = _KINDS.get(self.kind)
         if known is not None:
             return known(self.target, self.why)
@@ -106,9 +106,9 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return Overloaded(self.target, limit=self.limit, retry_after_s=self.retry_after_s, setting=self.why)
         if self.kind == _REJECTED:
             try:
-                refusal = decode_outcome(self.details).rejection()
-                if refusal is not None:
-                    return refusal
+                rejection = decode_outcome(self.details).rejection()
+                if rejection is not None:
+                    return rejection
             except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
                 return OutcomeUnknown(
                     self.target, f"the call was rejected, but the rejection cannot be decoded: {error}"
@@ -119,22 +119,22 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-reply"):
-    """The end of a call."""
+    """The reply to a ``RemoteCall``, or its error."""
 
     number: _Count
     reply: bytes = b""
-    """Encoded by the handler's signature, unless it failed."""
+    """The serialized reply. It is empty if the call failed."""
     failure: Failure | None = None
     stamp: _Count = 0
     """The sender's hybrid logical clock."""
 
 
 class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-return"):
-    """Calls that get no answer here. The sender sends them again, in order."""
+    """Returns calls that this node will not answer. Their sender routes them again, in order."""
 
     numbers: tuple[_Count, ...]
     acted: tuple[_Count, ...] = ()
-    """The numbers of the calls that may have been stored: they go out as a further attempt."""
+    """The numbers of the returned calls that may have been stored. They are resent as a further attempt."""
 
 
 class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shards-owned"):
@@ -161,17 +161,17 @@ _NAMES = {cls: kind for kind, cls in _KINDS.items()}
 
 
 def failure_of(error: BaseException, target: str) -> Failure:
-    """The form in which an error travels; a subclass that is not known travels as the nearest class that is.
+    """Convert an error for sending. An unknown subclass is sent as its nearest known base class.
 
-    ``target`` names the entity, for errors that do not. A refusal whose details MessagePack cannot hold arrives as
-    ``HandlerFailed``, as it does where the caller is in the same process.
+    ``target`` names the entity, for errors that do not. A rejection that cannot be serialized becomes
+    ``HandlerFailed``, as it does for a local caller.
     """
     if isinstance(error, Rejected):
         try:
             return Failure(_REJECTED, error.code, details=encode_rejection(b"", error))
-        except (TypeError, ValueError, OverflowError, RecursionError) as unfit:
+        except (TypeError, ValueError, OverflowError, RecursionError) as failure:
             return Failure(
-                _NAMES[HandlerFailed], target, _text(f"its rejection {error.code!r} cannot be serialized: {unfit}")
+                _NAMES[HandlerFailed], target, _text(f"its rejection {error.code!r} cannot be serialized: {failure}")
             )
     if isinstance(error, Overloaded):
         return Failure(

@@ -1,7 +1,7 @@
-"""Region (a shell): where calls come in, and which way they take.
+"""The region is the entry point for every call to an entity on one node.
 
-A call is given its id and its deadline here, once. One for an entity that is in memory is handled in the turn of the
-loop in which it comes; all others are routed.
+It gives each call its id and its deadline. A call to an active local entity is handled at once, in the same turn of the
+loop. All other calls are routed.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ __all__ = ["Region", "Views", "declared_types"]
 _log = structlog.get_logger("actorkit.sharding")
 
 _POLL_S: Final = 0.01
-"""The interval at which stopping looks if it is done: a rare wait for many things, not worth a signal from each."""
+"""The interval at which ``stop`` checks whether all calls have ended. It is rare, so polling is simplest."""
 _CACHED_SHARDS_MAX: Final = 16_384
 
 
@@ -191,7 +191,7 @@ class Region:
         self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")
 
     async def stop(self) -> None:
-        """Takes no more calls, waits for those in progress, here and at other nodes, and gives the shards up."""
+        """Reject new calls, wait up to ``drain_timeout_s`` for local and remote calls, and give the shards up."""
         self.is_stopping = True
         for shard in self.shards:
             for call in self.routing.take_waiting(shard) if shard.epoch else ():
@@ -211,7 +211,7 @@ class Region:
         self.router.close()
 
     def begin_task(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Runs something that nobody waits for. If it crashes, which is a defect, the process must not go on."""
+        """Run a coroutine as a background task. A crash of the task is a defect, and stops the node."""
         task = self._loop.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
@@ -225,7 +225,7 @@ class Region:
     # --------------------------------------------------------------------------------------------------------- calls
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
-        """Sends a call on its way; the future ends in its reply or in an error below ``CallError``.
+        """Send a call, and return a future for its reply or its ``CallError``.
 
         Calls of one sender to one entity are handled in the order in which they begin. Cancelling the future does not
         cancel the call.
@@ -256,7 +256,7 @@ class Region:
         if self.is_stopping:
             call.fail(Unavailable(str(self._node), "its node is stopping"))
         elif entity is not None and entity.shard.direct:
-            # No earlier call can be at another node: an entity comes into memory only once all of these are back.
+            # This overtakes no call: an entity is activated only after all calls sent to other nodes have come back.
             self.memory.take(entity, call)
         else:
             self.routing.submit(self._cached_shards.get(call.pid) or self._find_shard(call.pid), call)
@@ -274,31 +274,33 @@ class Region:
     # -------------------------------------------------------------------------------------------------------- shards
 
     def shard_of(self, stream: str) -> Shard:
-        """The shard that a stream belongs to."""
+        """Return the shard that a stream belongs to."""
         return self.shards[shard_of(stream, len(self.shards))]
 
     @property
     def served_shards(self) -> list[Shard]:
-        """The shards whose calls are taken here."""
+        """The shards whose calls this node handles at present."""
         return [shard for shard in self.shards if shard.direct]
 
     @property
     def entities(self) -> int:
-        """The number of entities in memory."""
+        """The number of active entities."""
         return len(self.memory.here)
 
     def idle(self, shard: int) -> bool:
-        """True if nothing that was begun in the shard waits for the store."""
+        """Return True if no entity of the shard is waiting for a commit or a reconciliation."""
         return self.memory.is_quiet(self.shards[shard])
 
     def owned_since(self, shard: int) -> int:
-        """The shard's tenure, if nobody else can write it now, and nothing is stored that its entities do not know of;
-        else 0."""
+        """Return the shard's tenure if this node's entities know everything that is stored in the shard, or else 0.
+
+        That requires a valid lease, and that no entity is reconciling a commit in doubt.
+        """
         owned = self.shards[shard]
-        return owned.tenure if owned.lease_is_valid() and not self.memory.settles(owned) else 0
+        return owned.tenure if owned.lease_is_valid() and not self.memory.is_reconciling(owned) else 0
 
     def evict(self, shard: Shard) -> None:
-        """Drops the shard's entities from memory, and routes their unanswered calls anew."""
+        """Drop the shard's entities from memory, and route their unanswered calls anew."""
         for evicted in self._on_evicted:
             evicted(shard)
         unanswered = [call for call in self.memory.drop(shard) if not call.has_ended]
@@ -312,7 +314,7 @@ class Region:
     def _acquired(self, shard: Shard, unbroken: bool, head: int) -> None:
         if not unbroken:
             self._views.taken_over(shard.number, shard.tenure, head)
-            # Whatever is there was handled, or accepted, for an earlier tenure.
+            # The entities and calls in memory belong to an earlier tenure.
             self.evict(shard)
         self.routing.resume(shard)
         self.router.carry_out()
@@ -329,9 +331,10 @@ class Region:
     # --------------------------------------------------------------------------------------------------------- types
 
     def register(self, cls: type[Any]) -> EntityType:
-        """Registers a class, and returns its declaration.
+        """Register an entity class, and return its ``EntityType``.
 
-        Raises ``DeclarationError`` for a second class of its name, ``EventMismatch`` where stored events do not fit it.
+        Raises ``DeclarationError`` if another class has its name, and ``EventMismatch`` if it is incompatible with the
+        stored events.
         """
         entity_type = entity_type_of(cls)
         if entity_type.name not in self._types:
@@ -341,9 +344,9 @@ class Region:
         return _enter(self._types, entity_type)
 
     def known(self, name: str) -> EntityType:
-        """The declaration of that name, among the classes that this program has defined.
+        """Return the entity type with this stored name, among all classes that the program has defined.
 
-        Raises ``ConfigurationError`` where there is none, or more than one.
+        Raises ``ConfigurationError`` if there is none, or more than one.
         """
         if name in self._types:
             return self._types[name]
@@ -359,7 +362,7 @@ class Region:
         return self.register(found[0].cls)
 
     def handler(self, entity_type: str, name: str) -> Handler:
-        """The handler of an entity type. Raises ``ConfigurationError`` where there is none."""
+        """Return an entity type's handler by its stored name. Raises ``ConfigurationError`` if there is none."""
         if not name:
             return DELIVERY
         handlers = (self._types.get(entity_type) or self.known(entity_type)).by_stored_name
@@ -372,9 +375,9 @@ class Region:
 
 
 def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | None]:
-    """The entity types of this program by name; ``None``: it has several of that name, and none of them is registered.
+    """Return the program's entity types by name. A name that several unregistered classes share maps to ``None``.
 
-    Raises ``DeclarationError`` for a registered class that is no concrete persistent actor, or has another one's name.
+    Raises ``DeclarationError`` if a registered class is not a concrete entity class, or shares its name with another.
     """
     types: dict[str, EntityType | None] = {}
     for entity_type in _declared(PersistentActor):
@@ -397,7 +400,7 @@ def _enter(types: dict[str, EntityType], entity_type: EntityType) -> EntityType:
 
 
 def _declared(cls: type[Any]) -> list[EntityType]:
-    """The declarations of all living subclasses."""
+    """Return the entity types of all subclasses of ``cls`` that currently exist."""
     found: list[EntityType] = []
     for subclass in cls.__subclasses__():
         if subclass.entity_type is not None:

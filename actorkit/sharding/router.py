@@ -1,4 +1,4 @@
-"""Router (a shell): carries out what routing decides. What goes wrong with one call ends that call."""
+"""The router performs the I/O that ``routing.py`` decides on. An error with one call fails only that call."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["Router"]
 
 
 class Router:
-    """The sender's side of a region. Whoever gives ``routing`` an input calls ``carry_out`` afterwards."""
+    """Sends a region's calls to the owners of their shards. Call ``carry_out`` after each input to ``routing``."""
 
     def __init__(
         self,
@@ -36,8 +36,7 @@ class Router:
         margin_s: float,
         stamps: Stamps,
     ) -> None:
-        """``deliver`` takes a call to its entity here, ``drives`` says if a step of a workflow is still this node's to
-        take. ``margin_s`` of the time that remains for a call is left for the way back."""
+        """``deliver`` passes a call to a local entity. ``margin_s`` of a call's time is kept for the reply."""
         self._routing = routing
         self._cluster = cluster
         self._remoting = remoting
@@ -47,10 +46,10 @@ class Router:
         self._stamps = stamps
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._told: dict[str, dict[int, int]] = {}
-        """The shards that each member has said last, in the store, that it owns; by address."""
+        self._reported: dict[str, dict[int, int]] = {}
+        """The shards and tenures in each member's last heartbeat, by the member's address."""
         self.sent = 0
-        """Count of calls sent to other nodes, repetitions included."""
+        """The number of calls sent to other nodes, including resent ones."""
         remoting.register(RemoteReply, self._answered)
         remoting.register(RemoteReturn, self._returned)
         remoting.register(ShardsOwned, self._owned)
@@ -70,13 +69,13 @@ class Router:
 
     def _members_changed(self) -> None:
         members, owned = self._cluster.members, self._cluster.owned
-        # Before the store has answered, nobody knows who else is there.
+        # Until the store has answered, the other members are unknown, so assume that there are owners.
         has_owners = not self._cluster.valid() or any(member.owns for member in members)
         self._routing.members({member.address for member in members}, has_owners=has_owners)
         for address, tenures in owned.items():
-            if self._told.get(address) != tenures:
+            if self._reported.get(address) != tenures:
                 self._routing.note_owner(address, tenures)
-        self._told = owned
+        self._reported = owned
         self.carry_out()
 
     def _owned(self, peer: Peer, message: ShardsOwned) -> None:
@@ -99,12 +98,12 @@ class Router:
         self._timer = None
         self._routing.tick(self._loop.time())
         if self._routing.waiting:
-            # The store may know an owner of which we were not told.
+            # The store may list an owner whose message this node has missed.
             self._cluster.look()
         self.carry_out()
 
     def carry_out(self) -> None:
-        """Sends, delivers and ends calls as routing has decided."""
+        """Send, deliver or fail calls as routing has decided."""
         routing = self._routing
         while routing.effects:
             for effect in routing.poll():
@@ -119,7 +118,7 @@ class Router:
             self._timer = self._loop.call_later(TICK_S, self._tick)
 
     def _send(self, node: str, dispatch: Dispatch) -> CallError | None:
-        """Sends a call, or returns why it surely was not sent."""
+        """Send a call to another node. Return an error if it was certainly not sent."""
         call, now_s = dispatch.call, self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
         if call.fence is not None and not self._fences.holds(call):

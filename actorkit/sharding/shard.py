@@ -1,12 +1,12 @@
-"""Shard: all that this process knows of one shard: where it belongs, who owns it, and the calls that wait for it.
+"""This node's knowledge of one shard: where it belongs, who owns it, and the calls that wait for it.
 
-Writes are safe by the epoch alone, which every append carries. The lease says how long answers may rest on memory: as
-long as this node surely is a member, which holds for all of its shards. It is counted from before the node announced
-itself, and shortened by the greatest error of the clock's rate: only that rate is trusted (Gray and Cheriton, "Leases",
-1989).
+The epoch alone makes writes safe, because every append carries it. The lease limits how long answers may come from
+memory. It lasts as long as this node is certainly a member, so one lease covers all its shards. It is counted from
+before the node's heartbeat, and shortened by the greatest error of the clock's rate, because only that rate is trusted
+(Gray and Cheriton, "Leases", 1989).
 
-Each ownership has a number, its *tenure*: the epoch since which nobody else can have owned the shard. Tenures only
-grow, and whatever has no answer when one ends is routed anew. Pure.
+Each period of ownership has a number, its *tenure*: the epoch since which no other node can have owned the shard.
+Tenures only grow. Calls that are unanswered when a tenure ends are routed again. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -20,57 +20,60 @@ __all__ = ["Shard"]
 
 
 class Shard:
-    """One shard, whoever owns it. Implements ``ShardOwnership`` for its entities."""
+    """One shard, owned by this node or another. Implements ``ShardOwnership`` for its entities."""
 
     def __init__(self, number: int, is_member: Callable[[], bool], ask_store: Callable[[], None]) -> None:
-        """``ask_store`` is called when an entity waits for the lease."""
+        """``is_member`` tells whether the node's lease is valid. ``ask_store`` requests its renewal, or a new epoch."""
         self.number = number
         self.belongs_here = False
         self.belongs_to: str | None = None
-        """The address of the other node that should own it, if any."""
+        """The address of the node that should own the shard, if that is another node."""
         self.epoch: int = 0
-        """The epoch under which it is owned here; 0: it is not."""
+        """The epoch under which this node owns the shard, or 0 if it does not."""
         self.tenure = 0
-        """The present or last tenure here: everything of the shard in memory counts since that epoch."""
+        """This node's present or last tenure. The shard's entities in memory are valid only within it."""
         self.ready = False
-        """True if it is owned; not while its epoch is being raised."""
+        """True if this node owns the shard and is not raising its epoch."""
         self.draining = False
-        """True during a hand-off: its entities get no more calls."""
+        """True during a hand-off, when the shard's entities get no new calls."""
         self.direct = False
-        """True if its entities take calls: it is ready, and not draining."""
+        """True if the shard's entities take calls: it is ready, and not draining."""
         self.doubtful = False
-        """True after its epoch was raised, while its entities may not know yet which of their appends are stored."""
+        """True after the epoch was raised, while the entities may not know yet which of their appends are stored."""
         self.owner: str | None = None
-        """The other node that has said last that it owns the shard; ``None``: it is gone, or we came later."""
+        """The other node that last reported owning the shard. ``None`` if it has left, or if this node owned it later.
+        """
         self.owner_tenure = 0
-        """The newest tenure that is known of any node."""
+        """The newest known tenure of the shard, on any node."""
         self.refuses = False
-        """True if the owner has returned a call of its own tenure, as one that stops does: it is tried again later."""
+        """True if the owner has returned a call for its own tenure, as a stopping node does. Calls are retried later.
+        """
         self.waiting: list[Call[Any]] = []
-        """The calls that can go neither to their entities nor to another node now."""
+        """The calls that can be neither delivered locally nor sent to another node at present."""
         self.out = 0
-        """The number of calls that another node has, and has not answered."""
+        """The number of calls that were sent to another node and are not answered yet."""
         self.out_to: tuple[str | None, int] | None = None
-        """The node and the tenure that they went to; ``None``: one has come back, and nothing may follow them."""
+        """The node and tenure that the unanswered calls went to. ``None`` after one was returned: no more may follow.
+        """
         self._is_member = is_member
         self._ask_store = ask_store
         self._waiters: dict[Callable[[], None], None] = {}
 
     @property
     def wanted(self) -> bool:
-        """True if it is to be acquired: it belongs here, or its epoch is to be raised."""
+        """True if this node should acquire the shard, because it belongs here or its epoch must be raised."""
         return not self.ready and (self.belongs_here or self.epoch != 0)
 
     @property
     def served_tenure(self) -> int | None:
-        """The tenure whose calls are taken from other nodes, if any."""
+        """The tenure for which this node accepts calls from other nodes, or ``None`` if it accepts none."""
         return self.tenure if self.epoch and not self.draining else None
 
     def lease_is_valid(self) -> bool:
         return self.ready and self._is_member()
 
     def acquired(self, epoch: int) -> bool:
-        """Takes the epoch that the store has given. True: ownership was unbroken, so memory still counts."""
+        """Record the epoch that the store has granted. Return True if ownership was unbroken, so memory is valid."""
         unbroken = self.epoch != 0 and epoch == self.epoch + 1
         self.epoch = epoch
         if not unbroken:
@@ -81,11 +84,11 @@ class Shard:
         return unbroken
 
     def drain(self) -> None:
-        """Begins to hand it off. There is no way back: a call may have been returned while the next is on its way."""
+        """Start the hand-off. It is final, because a call may have been returned while the next is on its way."""
         self.draining, self.direct = True, False
 
     def lost(self) -> None:
-        """Marks the shard as not owned: nothing of it in memory counts, even if we have it again."""
+        """Mark the shard as not owned. Its entities in memory are invalid, even if this node acquires it again."""
         self.epoch = 0
         self.ready = self.direct = self.draining = False
 
@@ -100,7 +103,7 @@ class Shard:
             self._ask_store()
 
     def take_waiters(self) -> list[Callable[[], None]]:
-        """Takes out who has waited for the lease, if it holds now or is lost."""
+        """Remove and return the callbacks that wait for the lease, if it is valid now or the shard is lost."""
         if not self._waiters or (self.epoch and not self.lease_is_valid()):
             return []
         waiters, self._waiters = self._waiters, {}

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, Generic, Self, TypeVar, cast
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import Rejected
 from actorkit.persistence.calls import Call
 from actorkit.persistence.events import Event
@@ -23,8 +24,6 @@ S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)
 R = TypeVar("R")
 V = TypeVar("V")
-
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Expectations(Generic[A, S, E, R]):
@@ -325,4 +324,4 @@ def _reminder(reminder: Reminded) -> str:
 
 
 def _utc(time_us: int) -> datetime:
-    return _EPOCH + timedelta(microseconds=time_us)
+    return from_unix_us(time_us)

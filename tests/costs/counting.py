@@ -13,8 +13,8 @@ from types import FrameType
 from typing import Any
 
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import WRITES
 from actorkit.testing import ActorSystems
-from actorkit.testing.forwarding import WRITES
 from tests.costs.scenarios import Scenario, Tally
 
 _NOT_COUNTED = ("asyncio.", "_weakrefset.", "actorkit.testing.", "actorkit.journal.memory.", "tests.costs.counting.")

@@ -21,11 +21,9 @@ from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import NO_TRACE, Call
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
-from tests.actor.conftest import VirtualLoop
 from tests.support.waiting import spin_until
 
 __all__ = [
-    "BoundedLoop",
     "LoopClock",
     "Nodes",
     "ScriptedJournal",
@@ -46,13 +44,6 @@ __all__ = [
 
 _LONG_AFTER_S = 1.0
 """The time limit of appends, ``append_timeout_s``, is half a second in these tests."""
-
-
-class BoundedLoop(VirtualLoop):
-    """Virtual time that fails a test which would wait for ever, although leases are renewed for ever."""
-
-    def __init__(self) -> None:
-        super().__init__(time_max_s=6 * 3600)
 
 
 class LoopClock:

@@ -308,9 +308,9 @@ async def test_what_is_asked_for_by_name_is_known_or_refused_with_the_reason(nod
     for bad in (b"", b"\xff", b"\x81\xa6amount\xa1x", b"\x80", b"\x91\x05"):
         with pytest.raises(TypeError, match="put"):
             handler.signature.decode(bad)
-    with pytest.raises(ConfigurationError, match=r"no handler 'nonsense' in the program of node .*: at_version,"):
+    with pytest.raises(ConfigurationError, match=r"'nonsense'.*at_version"):
         region.handler("account", "nonsense")
-    with pytest.raises(ConfigurationError, match="no entity class named 'nonsense'"):
+    with pytest.raises(ConfigurationError, match=r"'nonsense'.*entities="):
         region.handler("nonsense", "put")
 
 
@@ -453,5 +453,5 @@ async def test_calls_that_end_while_they_are_looked_up_are_not_kept(
 
 async def test_a_key_is_text(nodes: Nodes) -> None:
     key: Any = b"k"
-    with pytest.raises(TypeError, match="a str, not bytes"):
+    with pytest.raises(TypeError, match=r"idempotency key.*bytes"):
         (await nodes.start()).get(Account, "a").put.options(idempotency_key=key)

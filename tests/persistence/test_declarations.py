@@ -97,7 +97,7 @@ def test_a_state_that_applies_an_event_twice_is_refused() -> None:
 
 
 def test_a_method_applies_one_event() -> None:
-    with pytest.raises(DeclarationError, match="is marked with @applies twice"):
+    with pytest.raises(DeclarationError, match="@applies twice"):
 
         class Twice(State):
             @applies(Opened)
@@ -113,7 +113,7 @@ def test_an_event_field_that_cannot_be_encoded_is_refused() -> None:
         @applies(Strange)
         def strange(self, event: Strange) -> None: ...
 
-    with pytest.raises(DeclarationError, match="Strange cannot be serialized"):
+    with pytest.raises(DeclarationError, match=r"Strange .*serialized"):
 
         class Bad(PersistentActor[Strangeness, Strange]):
             pass
@@ -153,7 +153,7 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
             def go(self, by: str):  # type: ignore[no-untyped-def]
                 ...
 
-    with pytest.raises(DeclarationError, match=r"'by' of .* has no type"):
+    with pytest.raises(DeclarationError, match=r"'by' .*NoType\.go.*annotation"):
 
         class NoType(PersistentActor[Door, Opened]):
             @command
@@ -171,7 +171,7 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
             @query
             def go(self, **by: str) -> None: ...
 
-    with pytest.raises(DeclarationError, match=r"Unencodable\.go cannot be serialized"):
+    with pytest.raises(DeclarationError, match=r"Unencodable\.go .*serialized"):
 
         class Unencodable(PersistentActor[Door, Opened]):
             @command
@@ -193,13 +193,13 @@ def test_handlers_that_cannot_travel_are_refused() -> None:
 
 
 def test_an_async_handler_is_deprecated_and_an_async_generator_is_refused() -> None:
-    with pytest.warns(DeprecationWarning, match=r"go with async def is deprecated: make it a plain def"):
+    with pytest.warns(DeprecationWarning, match=r"Waiting\.go .*async def"):
 
         class Waiting(PersistentActor[Door, Opened]):
             @command
             async def go(self) -> None: ...
 
-    with pytest.raises(DeclarationError, match=r"query .*look is async"):
+    with pytest.raises(DeclarationError, match=r"Streaming\.look .*async"):
 
         class Streaming(PersistentActor[Door, Opened]):
             @query
@@ -212,7 +212,7 @@ class Bare:
 
 
 def test_what_cannot_be_published_is_refused() -> None:
-    with pytest.raises(DeclarationError, match=r"Bad\.shown has no return annotation"):
+    with pytest.raises(DeclarationError, match=r"Bad\.shown .*return annotation"):
 
         class Bad(PersistentActor[Door, Opened]):
             @published
@@ -405,7 +405,7 @@ async def test_two_classes_of_one_name_are_refused_by_a_system(nodes: Nodes) -> 
 
     system = await nodes.start()
     system.get(Account, "a")
-    with pytest.raises(DeclarationError, match="has the name 'account'"):
+    with pytest.raises(DeclarationError, match=r"Twin .*'account'"):
         system.get(Twin, "a")
 
 
@@ -437,7 +437,7 @@ async def test_a_reference_has_commands_and_queries_only(nodes: Nodes) -> None:
     system = await nodes.start()
     account: Any = system.get(Account, "a")
     for hidden in ("state", "emit", "context", "total", "version", "_entity", "attach", "unheard_of"):
-        with pytest.raises(AttributeError, match="has only its commands and queries"):
+        with pytest.raises(AttributeError, match=rf"{hidden!r}.*balance"):
             getattr(account, hidden)
     assert "put" in dir(account)
     assert "state" not in dir(account)
@@ -458,7 +458,7 @@ async def test_a_value_of_another_type_than_declared_is_the_callers_mistake_and_
     system = await nodes.start()
     account: Any = system.get(Account, "a")
     for args in (("1",), (1.5,), (True,), (1, 2)):
-        with pytest.raises(TypeError, match=r"^Account\.put: .* in the argument `(amount|note)`$"):
+        with pytest.raises(TypeError, match=r"^Account\.put: .*`(amount|note)`$"):
             account.put(*args)
     assert Account.runs == [], "no handler has seen it"
     assert await account.balance() == 0
@@ -646,7 +646,7 @@ def test_a_missing_upcaster_is_said_to_be_missing() -> None:
     def _(members: dict[str, Any]) -> dict[str, Any]:
         return members
 
-    with pytest.raises(UndecodableEvent, match="no upcaster from version 2"):
+    with pytest.raises(UndecodableEvent, match=r"upcaster .*version 2"):
         EventCodec([Gap]).decode("gap", 1, msgspec.msgpack.encode({"x": 1}))
 
 
@@ -662,7 +662,7 @@ def test_an_upcaster_that_returns_no_members_is_named(gives: Any, words: str) ->
         return cast("dict[str, Any]", gives)
 
     upcasts(Forgetful, version=2)(dict)
-    with pytest.raises(UndecodableEvent, match=rf"upcaster from version 1 \(.*_forget\) returned {words}"):
+    with pytest.raises(UndecodableEvent, match=rf"version 1 .*_forget.*{words}"):
         EventCodec([Forgetful]).decode("forgetful", 1, msgspec.msgpack.encode({"x": 1}))
 
 
@@ -731,5 +731,5 @@ def test_an_event_that_is_not_declared_is_not_encoded() -> None:
 
     codec = EventCodec([Opened])
     for event in (Copy("x"), Closed("x")):
-        with pytest.raises(DeclarationError, match="not among the declared events"):
+        with pytest.raises(DeclarationError, match=rf"{type(event).__name__} .*declared"):
             codec.encode(event)

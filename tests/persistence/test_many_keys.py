@@ -8,8 +8,8 @@ import pytest
 
 from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.errors import IdempotencyKeyReused, JournalUnavailable, Overloaded, Unavailable
-from actorkit.journal.bulk import bulk_store
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.persistence.messages import DELIVERY
 from tests.persistence.actors import Account, Broke
@@ -110,8 +110,8 @@ def test_bulk_reads_do_not_bypass_a_wrapper_or_a_subclass():
     class Plain(MemoryJournal):
         pass
 
-    assert bulk_store(Renaming()) is bulk_store(Delegating()) is None
-    assert bulk_store(Plain()) is not None
+    assert parts_of(Renaming()).bulk is parts_of(Delegating()).bulk is None
+    assert parts_of(Plain()).bulk is not None
 
 
 async def test_the_first_keys_of_a_new_entity_need_no_read(nodes):

@@ -23,6 +23,7 @@ from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.reconciliation import sort_answers
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.environment import RunRow
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps
 
@@ -106,7 +107,8 @@ def test_what_is_stored_again_brings_back_no_older_note_on_a_run(steps: list[tup
     line = Line(steps)
     for number, answer in enumerate(line.answers):
         assert answer.append is not None
-        answer.append = msgspec.structs.replace(answer.append, run=RunNote("running", active=True, tries=number))
+        row = RunRow(RunNote("running", active=True, tries=number))
+        answer.append, answer.attachments = row.add_to(answer.append), (row,)
     true, _ = sort_answers(line.answers, line.sequence)
     notes = [(answer.append.run, answer.durable) for answer in true if answer.append is not None]
     assert all(note == notes[-1][0] for note, durable in notes if not durable)
@@ -296,7 +298,7 @@ def test_a_value_that_stands_for_the_declared_type_becomes_one() -> None:
 def test_many_alternatives_are_looked_at_more_closely_and_not_enumerated() -> None:
     many = signature(Handlers.many)
     assert many.bind((1, "a", None, b"x"), {}) == (1, "a", None, b"x")
-    with pytest.raises(TypeError, match="in the argument `c`"):
+    with pytest.raises(TypeError, match="`c`"):
         many.bind((1, "a", True, b"x"), {})
 
 

@@ -377,7 +377,7 @@ async def test_a_gap_is_corruption_that_concerns_its_own_stream_only_and_the_nex
     if how == "alone":
         monkeypatch.setattr(gappy, "read_starts", each_alone)
     system = await nodes.start(gappy)
-    with pytest.raises(RecoveryFailed, match="event 3 after event 1"):
+    with pytest.raises(RecoveryFailed, match=r"event 3 .*event 1"):
         await system.get(Account, "a").notes()
     assert await system.get(Account, "b").put(1) == 1
     gappy.gap = False

@@ -232,7 +232,8 @@ async def test_only_commands_decide(nodes: Nodes, does: Callable[[Any], None]) -
     Sender.does = does
     failed = await outcome(system.get(Sender, "s").look())
     assert isinstance(failed, HandlerFailed)
-    assert "is not a command" in str(failed.__cause__)
+    assert isinstance(failed.__cause__, RuntimeError)
+    assert "Sender.look" in str(failed.__cause__)
     await asyncio.sleep(30)
     assert await system.get(Sender, "s").steps() == []
     assert await system.get(Account, "a").balance() == 0

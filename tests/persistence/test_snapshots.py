@@ -61,7 +61,7 @@ async def test_a_state_with_a_defaultdict_works_for_ever_without_snapshots(nodes
     assert await journal.inner.load_snapshots("tests.words/a") == []
     before, after = said(lines, "entity.no_snapshot")
     assert before.startswith("Words: counts is defaultdict("), "once for each process, not for each entity"
-    assert "read back as {'x': 1001, 'a': 1000}. " in after
+    assert "{'x': 1001, 'a': 1000}" in after
     assert after.endswith("convert the defaultdict to a plain dict")
 
 
@@ -148,7 +148,7 @@ async def test_a_corrected_applies_method_counts_for_all_events(nodes: Nodes) ->
             assert await system.get(After, "a").add(1) == 1_002
             await spin_until(lambda: system.snapshots.saved == 1)
     [why] = said(lines, "entity.snapshot_ignored")
-    assert "made by other code" in why
+    assert "other code" in why
     async with nodes.running(ScriptedJournal(journal.inner)) as system:
         assert await system.get(After, "a").total() == 1_002
         assert system.counters.events_replayed == 1, "there is a new snapshot"
