@@ -177,7 +177,7 @@ def _summary(event: object) -> dict[str, Any] | None:
             return {"outcomes_kept": keep}
         case NotCompensated(step=step, why=why):
             return {"step": step, "why": why}
-        case Ended(rejection=rejection) if rejection:
+        case Ended(refusal=rejection) if rejection:
             return {"rejection": str(decode_rejection(rejection))}
         case Ended(result=result):
             return {"result": _fields(result) if result else None}

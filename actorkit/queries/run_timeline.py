@@ -300,10 +300,10 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | N
             return RunEntry("run", "Rewound", time, tone="warning", metadata=metadata)
         case run_events.NotCompensated():
             return RunEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
-        case run_events.Ended() if event.rejection:
+        case run_events.Ended() if event.refusal:
             title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
             return RunEntry(
-                "run", title, time, tone="error", error=str(decode_rejection(event.rejection)), metadata=caller
+                "run", title, time, tone="error", error=str(decode_rejection(event.refusal)), metadata=caller
             )
         case run_events.Ended():
             return RunEntry("run", "Completed", time, tone="ok", stored=event.result)

@@ -215,5 +215,6 @@ class Ended(Event):
     """The run has returned, was rejected, or was terminated."""
 
     result: bytes
-    rejection: bytes = field(name="refusal")
+    refusal: bytes
+    """The encoded rejection, or empty if the run has returned. The field's name is released."""
     terminated: bool = added(default=False)

@@ -218,7 +218,7 @@ class RunHost:
             self.ends.superseded(stream)
         if (event := events.get(Ended.event_name)) is not None:
             ending: Ended = _decoded(event)
-            self.ends.ended(stream, ending.result, ending.rejection, is_replaced=Began.event_name in events)
+            self.ends.ended(stream, ending.result, ending.refusal, is_replaced=Began.event_name in events)
             self._streamer.changed(stream)
             if ending.terminated and coordinator is not None:
                 coordinator.close()

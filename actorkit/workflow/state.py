@@ -216,12 +216,10 @@ class RunState(State):
     def end(self, event: Ended) -> None:
         not_compensated = self.why if self.not_compensated else ""
         self._run()
-        self.phase = Phase.DONE if not event.rejection else Phase.STUCK if self.not_compensated else Phase.REFUSED
-        if event.rejection:
-            self.why = "; ".join(
-                filter(None, (str(decode_rejection(event.rejection))[:_WHY_MAX_CHARS], not_compensated))
-            )
-        self.result, self.rejection = event.result, event.rejection
+        self.phase = Phase.DONE if not event.refusal else Phase.STUCK if self.not_compensated else Phase.REFUSED
+        if event.refusal:
+            self.why = "; ".join(filter(None, (str(decode_rejection(event.refusal))[:_WHY_MAX_CHARS], not_compensated)))
+        self.result, self.rejection = event.result, event.refusal
         self.signals, self.waits, self.compensations = [], (), {}
         if event.terminated:
             self.next, self.next_signals = None, []

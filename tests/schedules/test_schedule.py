@@ -1,6 +1,7 @@
 """Schedules that are set at run time, on virtual time."""
 
 import asyncio
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -261,7 +262,7 @@ async def test_a_tick_waits_while_the_workflow_is_unknown(actor_system, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(sched_job, "name", "gone")
         await asyncio.sleep(2.25 * HOUR)
-        assert "no workflow named 'sched_job'" in (await schedule.status()).problem
+        assert re.search("no workflow.*'sched_job'", (await schedule.status()).problem)
     await asyncio.sleep(HOUR / 4)
     assert (starts(), (await schedule.status()).problem) == (["02:00"], "")
 

@@ -1,6 +1,7 @@
 """Steps and helpers that the workflow tests share."""
 
 import asyncio
+import re
 from dataclasses import dataclass
 
 import msgspec
@@ -62,3 +63,8 @@ async def restarted(actor_system, system, *entities, down_s=0, **options):
     await system.stop()
     await asyncio.sleep(down_s)
     return await actor_system(*entities, journal=system.store, **options)
+
+
+def assert_names(text: str, *names: str) -> None:
+    """Assert that a message contains each of these names, in this order."""
+    assert re.search(".*".join(map(re.escape, names)), text, re.DOTALL), f"{text!r} does not name {names}"

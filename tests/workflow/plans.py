@@ -227,7 +227,7 @@ def check_purses(streams: Mapping[str, Sequence[Recorded]]) -> Iterator[str]:
                 yield f"{name} has not ended: {'it never began' if last is None else repr(last.payload)}"
                 continue
             ended = msgspec.msgpack.decode(last.payload, type=Ended)
-            says = {} if ended.rejection else msgspec.msgpack.decode(ended.result)
+            says = {} if ended.refusal else msgspec.msgpack.decode(ended.result)
             has = {label: cents[label] for label in taken if label.rpartition("/")[0] == run and not given_back[label]}
             if says != has:
                 yield f"{name} says that it has {says}, and has {has}"

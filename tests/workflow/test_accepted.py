@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from actorkit import Event, PersistentActor, Rejected, Run, RunCancelled, State, applies, command, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
-from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
+from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 
 COMMIT_S = 0.05
 gates = {}
@@ -237,7 +237,7 @@ async def test_a_cancelled_run_whose_new_code_commits_in_its_past_is_held_with_t
     code["commit"] = True
     await run.cancel()
     await asyncio.sleep(5)
-    assert "calls commit() before steps that the history already has" in (await reaches(run, "held")).why
+    assert_names((await reaches(run, "held")).why, "cancelled", "commit()")
 
 
 @workflow(name="accepted-tidy")

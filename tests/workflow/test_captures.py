@@ -16,7 +16,7 @@ from actorkit.workflow import entity as run_entity
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.requests import fingerprint
-from tests.workflow.kit import Approval, effects, no_effects, reaches
+from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches
 from tests.workflow.test_channels import read
 
 __all__ = ["no_effects"]
@@ -95,14 +95,14 @@ class Ticket:
 @pytest.mark.parametrize("body", [in_a_loop, with_defaults, with_partial, with_a_local_step, from_a_factory])
 @pytest.mark.parametrize("tickets", [["a", "b"], [uuid.UUID(int=1), uuid.UUID(int=2)], [Ticket("a"), Ticket("b")]])
 async def test_closures_that_have_changed_places_hold_the_run(across_a_deploy, body, tickets):
-    assert "echo#1 is called with other arguments" in await across_a_deploy(body, tickets, tickets[::-1])
+    assert_names(await across_a_deploy(body, tickets, tickets[::-1]), "Non-determinism", "echo#1", "other arguments")
 
 
 @pytest.mark.parametrize(
     ("before", "after"), [("a", "b"), (1, 2), (9.99, 19.99), ([1], [1, 2]), (Ticket("a"), Ticket("b"))]
 )
 async def test_a_replaced_value_holds_the_run(across_a_deploy, before, after):
-    assert "echo#1 is called with other arguments" in await across_a_deploy(in_a_loop, [before], [after])
+    assert_names(await across_a_deploy(in_a_loop, [before], [after]), "Non-determinism", "echo#1", "other arguments")
 
 
 async def test_times_generated_ids_clients_and_outer_variables_may_differ(across_a_deploy):
@@ -157,7 +157,7 @@ async def test_a_closure_that_changes_a_variable_holds_the_run(across_a_deploy, 
         await run.step("change", change)
         return seen, count, ticket
 
-    assert f"has changed the workflow function's variable `{how}`" in await across_a_deploy(body)
+    assert_names(await across_a_deploy(body), "HoldRun", f"variable `{how}`")
 
 
 async def test_a_closure_may_change_a_variable_in_a_run_that_an_earlier_release_began(across_a_deploy, monkeypatch):
@@ -204,7 +204,7 @@ async def test_a_closure_that_steers_its_run_holds_it(across_a_deploy, call):
     async def body(run, _):
         await run.step("steer", lambda: echo(call(run)))
 
-    assert "was called outside of its workflow function" in await across_a_deploy(body)
+    assert_names(await across_a_deploy(body), "RuntimeError", "outside", "workflow function")
 
 
 async def test_both_ways_to_publish_work_in_the_function_and_in_a_closure(actor_system):

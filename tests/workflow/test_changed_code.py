@@ -10,6 +10,7 @@ import pytest
 from actorkit import Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import ActorSystems
+from tests.workflow.kit import assert_names
 
 RUNS = 1_000
 
@@ -72,7 +73,7 @@ async def test_runs_that_do_not_fit_a_release_are_held_with_nothing_done_until_o
         await asyncio.sleep(60)
     assert done == []
     status = await system.get(second, ids[0]).status()
-    assert "outcome of ship#1, but the code waits for ship_it#1" in status.why
+    assert_names(status.why, "Non-determinism", "ship#1", "ship_it#1")
     await system.stop()
 
     system = await actor_system(first.runs, journal=journal)

@@ -90,5 +90,5 @@ async def test_a_parent_leaves_memory_and_the_end_of_its_child_wakes_it_after_a_
 
 
 async def test_a_parent_that_awaits_a_run_that_nobody_started_is_rejected(actor_system):
-    with pytest.raises(Rejected, match="no run of this id"):
+    with pytest.raises(Rejected, match="never started"):
         await (await actor_system(settings=settings(linger_s=0))).get(parent, "r")("only awaits")

@@ -5,7 +5,7 @@ from contextvars import ContextVar
 import pytest
 
 from actorkit import Run, StepFailed, current_run, in_workflow, step_key, workflow
-from tests.workflow.kit import Approval, effects, no_effects, reaches, restarted
+from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches, restarted
 
 __all__ = ["no_effects"]
 
@@ -49,7 +49,7 @@ async def test_another_about_on_replay_holds_the_run(actor_system, monkeypatch):
     await reaches(run, "waiting")
     monkeypatch.setitem(globals(), "names", ["eve"])
     await run.signal(Approval())
-    assert "greet#1 is called with other arguments" in (await reaches(run, "held")).why
+    assert_names((await reaches(run, "held")).why, "Non-determinism", "greet#1", "other arguments")
 
 
 @workflow(name="closures-failing")
@@ -62,12 +62,12 @@ async def failing(run: Run) -> None:
 
 
 async def test_a_closure_is_retried_as_a_step_is(actor_system):
-    with pytest.raises(StepFailed, match="time has failed 2 times"):
+    with pytest.raises(StepFailed, match="^time .*2 times"):
         await (await actor_system()).get(failing, "r")()
     assert effects == ["tried"] * 2
 
 
 def test_there_is_no_current_run_outside_of_a_workflow():
     assert not in_workflow()
-    with pytest.raises(RuntimeError, match="outside of a workflow function"):
+    with pytest.raises(RuntimeError, match=r"current_run\(\).*outside"):
         current_run()

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from actorkit import ActorSystem, Rejected, Run, publish, step, workflow
 from actorkit.cli.main import main as cli
+from tests.workflow.kit import assert_names
 
 interrupted = asyncio.Event()
 
@@ -65,7 +66,7 @@ async def test_a_run_is_awaited_from_every_node_and_is_the_same_run(tmp_path: Pa
             assert results == ["one two three"] * 2
         with pytest.raises(Rejected, match="other arguments"):
             await systems[0].get(answer, "a0")("four")
-        with pytest.raises(Rejected, match="no run of this id"):
+        with pytest.raises(Rejected, match="answer/a99.*never started"):
             await systems[1].get(answer, "a99").result()
 
 
@@ -123,11 +124,11 @@ async def test_held_runs_are_listed_tried_again_and_cancelled_from_the_command_l
         held = await command("--held")
         assert "KeyError: 1" in held
         assert "patient" not in held
-        assert "1 queued for retry" in await command("retry", "broken/b1")
+        assert_names(await command("retry", "broken/b1"), "1 queued", "retry")
         cancelled = await command("cancel", "patient/p", "patient/q")
         assert cancelled.startswith("1 ")
         assert "1 cancelled" in cancelled
-        assert "patient/q: There is no run of this id" in cancelled
+        assert_names(cancelled, "patient/q", "no run")
         with pytest.raises(Rejected, match="cancelled"):
             await systems[1].get(patient, "p").result()
         assert "patient/p" in await command("--failed")

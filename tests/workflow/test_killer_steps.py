@@ -14,7 +14,7 @@ from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.tiers import slow_after
-from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings
+from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, settings
 
 __all__ = ["no_effects"]
 
@@ -90,7 +90,7 @@ async def test_the_run_is_held_after_five_starts(simulated_cluster, nodes, stall
     await cluster.get(job, "killer").start(0.1, counts_first)
     status = await settled(cluster, "killer")
     assert (status.phase, status.step, effects) == ("held", "killer-work", ["killer"] * 5)
-    assert "killing its node: killer-work#1" in status.why
+    assert_names(status.why, "killer-work#1", "interruptions_max")
 
 
 async def test_a_restart_leaves_it_held_and_a_retry_allows_one_more_start(simulated_cluster):

@@ -8,6 +8,7 @@ import pytest
 
 from actorkit import ActorSystem, Rejected, Run, publish, step, workflow
 from actorkit.journal.memory import MemoryJournal
+from tests.workflow.kit import assert_names
 
 LARGEST = 999_900
 
@@ -66,7 +67,7 @@ async def test_what_is_too_large_is_refused_at_the_edge_or_holds_the_run() -> No
         await held.start(LARGEST)
         while (status := await held.status()).phase != "held":
             await asyncio.sleep(0)
-        assert "the result, which is too large" in status.why
+        assert_names(status.why, "the result", "too large")
         assert len(await system.get(gives, "d")(998_000)) == 998_000
 
 

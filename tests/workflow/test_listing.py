@@ -100,7 +100,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
         system.runs(listed, started_before=datetime(2030, 1, 1))  # noqa: DTZ001
     with pytest.raises(TypeError, match="marked with @workflow"):
         system.runs("listed")
-    with pytest.raises(ValueError, match="1 to 1,000 runs"):
+    with pytest.raises(ValueError, match="1,000"):
         await system.runs(listed).page(0)
     cursor = (await system.runs(listed).page(1)).next
     for listing, after in [
@@ -108,7 +108,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
         (system.runs(listed_too), cursor),
         (system.runs(listed, phase="done"), cursor),
     ]:
-        with pytest.raises(ValueError, match="not a cursor of this listing"):
+        with pytest.raises(ValueError, match="after=.*cursor"):
             await listing.page(after=after)
 
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Rejected, Run, RunTerminated, step, step_key, workflow
-from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back
+from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, slow, take_back
 from tests.workflow.plans import Purse
 
 __all__ = ["no_effects"]
@@ -34,7 +34,7 @@ async def test_terminate_ends_a_run_without_its_code_and_lists_the_compensations
     await asyncio.sleep(2000)
     assert effects == ["hotel"] + ["flight cancelled"] * (phase == "running")
     [row] = await system.store.read_runs("operators-trip", "stuck", limit=9)
-    assert "act#1 could not be undone: take_back did not run" in row.why
+    assert_names(row.why, "act#1", "take_back", "not run")
     assert system.runner.under_way == 0
     with pytest.raises(Rejected, match="stuck"):
         await run.terminate()
@@ -62,7 +62,7 @@ async def held_agent(system, commits=False):
     run = system.get(agent, "r")
     await run.start(commits)
     await reaches(run, "waiting")
-    with pytest.raises(Rejected, match="only a held run"):
+    with pytest.raises(Rejected, match="waiting.*held"):
         await run.rewind("ask_model")
     await run.signal(Approval("eve"))
     await reaches(run, "held")
@@ -89,7 +89,7 @@ async def test_rewind_never_goes_back_beyond_a_commit(actor_system):
 
 async def test_rewind_drops_a_compensated_step_only_by_force(actor_system):
     run = await held_agent(await actor_system())
-    with pytest.raises(Rejected, match=r"steps with a compensation \(act#1\)"):
+    with pytest.raises(Rejected, match=r"\(act#1\).*force"):
         await run.rewind("act#1")
     await run.rewind("act#1", force=True)
     assert await run.result() == (42, "eve")

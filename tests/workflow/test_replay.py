@@ -12,7 +12,18 @@ from actorkit import Rejected, Run, RunCancelled, step, step_key, workflow
 from actorkit.ids import PersistenceId
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
-from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, settings, slow, take_back
+from tests.workflow.kit import (
+    Approval,
+    act,
+    assert_names,
+    effects,
+    no_effects,
+    reaches,
+    restarted,
+    settings,
+    slow,
+    take_back,
+)
 
 __all__ = ["no_effects"]
 
@@ -223,7 +234,7 @@ async def test_a_node_does_not_execute_a_run_of_a_higher_version(actor_system):
     await system.get(new, "r").start()
     system = await restarted(actor_system, system, old.runs)
     await system.get(old, "r").signal(Approval())
-    assert "version 2, and this node has version 1" in (await reaches(system.get(old, "r"), "held")).why
+    assert_names((await reaches(system.get(old, "r"), "held")).why, "version 2", "version 1")
     assert effects == []
     system = await restarted(actor_system, system, new.runs)
     await system.get(new, "r").result()

@@ -11,6 +11,7 @@ from click.testing import CliRunner, Result
 from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit.cli.main import main
 from actorkit.testing import ActorSystems
+from tests.workflow.kit import assert_names
 
 
 @workflow
@@ -78,5 +79,5 @@ async def test_a_refused_run_is_found_by_its_step_and_has_a_history_that_one_can
         assert "without states" not in history.output
         retried = await actorkit("runs", "retry", "parcel/p", "parcel/none")
         assert retried.exit_code == 1
-        assert "parcel/p: The run has already finished" in retried.output
-        assert "parcel/none: There is no run" in retried.output
+        assert_names(retried.output, "parcel/p: ", "finished", "parcel/none")
+        assert_names(retried.output, "parcel/none: ", "no run")

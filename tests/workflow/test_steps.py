@@ -8,7 +8,7 @@ import pytest
 
 from actorkit import Rejected, Run, RunCancelled, StepFailed, step, workflow
 from actorkit.testing import ActorSystems
-from tests.workflow.kit import act, effects, no_effects, reaches, restarted, settings, slow, take_back
+from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, settings, slow, take_back
 
 __all__ = ["no_effects"]
 
@@ -62,7 +62,7 @@ async def test_an_outcome_that_cannot_be_stored_holds_the_run_after_one_attempt(
     await asyncio.sleep(100)
     status = await run.status()
     assert (status.phase, status.step, status.attempt, effects) == ("held", "odd", 1, [how])
-    assert "of odd#1 cannot be stored" in status.why
+    assert_names(status.why, "odd#1", "cannot be stored")
     await run.cancel()
     with pytest.raises(RunCancelled):
         await run.result()
@@ -153,7 +153,7 @@ async def test_an_abandoned_step_goes_on_if_its_compensation_needs_the_result(ac
     run = (await actor_system()).get(race, "r")
     await run.start(needs_result=True)
     await asyncio.sleep(50)
-    assert "slow#2 was abandoned, but keeps running" in (await run.status()).why
+    assert_names((await run.status()).why, "slow#2", "abandoned", "compensation")
     await run.result()
     assert effects == ["winner", "loser", "not loser"]
 

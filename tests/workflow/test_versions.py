@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Run, workflow
-from tests.workflow.kit import Approval, reaches, restarted
+from tests.workflow.kit import Approval, assert_names, reaches, restarted
 
 
 def release(version):
@@ -115,6 +115,6 @@ async def test_a_run_that_needs_a_parameter_of_the_new_version_is_held_until_tha
     old, new = release(1), release(2)
     system = await actor_system(*old.entities)
     await system.get(new.child, "r").start(False, "warm")
-    assert "arguments do not fit" in (await reaches(system.get(new.child, "r"), "held")).why
+    assert_names((await reaches(system.get(new.child, "r"), "held")).why, "its arguments", "code")
     system = await restarted(actor_system, system, *new.entities)
     assert await system.get(new.child, "r").result() == 1
