@@ -334,7 +334,7 @@ class PersistentActor(Generic[S, E]):
         decision.reminders.clear()
         entity.entity_type.appliers[Deleted](entity.state, None)
         entity.sequence += 1
-        decision.attach(StartsStream(entity.sequence, deletes=True))
+        decision.attach(StartsStream.at(entity.sequence, deletes=True))
 
     def __checkpoint__(self) -> bool:
         """For built-in entities: append the whole state as an event, so that ``__keep__`` can remove earlier ones.
@@ -352,7 +352,7 @@ class PersistentActor(Generic[S, E]):
         self.__count(decision, payload)
         decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))
         entity.sequence += 1
-        decision.attach(StartsStream(entity.sequence, deletes=DELETED in decision.events))
+        decision.attach(StartsStream.at(entity.sequence, deletes=DELETED in decision.events))
         return True
 
     def __needs_preload__(self, state: S) -> bool:

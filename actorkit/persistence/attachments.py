@@ -13,28 +13,20 @@ from actorkit.journal.protocols import Append, Feature
 __all__ = ["Attachment"]
 
 
-class Attachment(msgspec.Struct, frozen=True):
+class Attachment(msgspec.Struct, frozen=True, kw_only=True):
     """An addition to a decision, which is committed in the same append. Add one with ``Decision.attach``.
 
     A decision with an attachment is stored even if it has no events. An attachment supersedes earlier ones of its
     class, in its own decision and in the entity's earlier decisions.
     """
 
+    feature: Feature | None = None
+    """The journal feature that must be turned on before the append is stored, if any."""
+    fails_without_feature: bool = False
+    """True if the command fails when the journal rejects ``feature``. Otherwise its handler runs again."""
+    discards_snapshots: bool = False
+    """True if no snapshot of an earlier state may be stored after this append."""
+
     def add_to(self, append: Append) -> Append:
-        """Return the append with this attachment in it."""
+        """Return the append with this attachment's data in it. The base class has none, and only needs a feature."""
         return append
-
-    @property
-    def feature(self) -> Feature | None:
-        """The journal feature that must be turned on before the append is stored, if any."""
-        return None
-
-    @property
-    def fails_without_feature(self) -> bool:
-        """True if the command fails when the journal rejects ``feature``. Otherwise its handler runs again."""
-        return False
-
-    @property
-    def discards_snapshots(self) -> bool:
-        """True if no snapshot of an earlier state may be stored after this append."""
-        return False

@@ -83,7 +83,8 @@ class Decision(msgspec.Struct, eq=False):
 
     def attach(self, attachment: Attachment) -> None:
         """Commit an attachment with this decision, in place of an earlier one of its class."""
-        self.attachments = (*(each for each in self.attachments if type(each) is not type(attachment)), attachment)
+        others = self.attachments and [each for each in self.attachments if type(each) is not type(attachment)]
+        self.attachments = (*others, attachment)
 
     def log_fields(self) -> dict[str, str]:
         """Return the fields that every log line of this handler carries."""

@@ -10,24 +10,13 @@ import structlog
 from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
-from actorkit.persistence.attachments import Attachment
 
-__all__ = ["JournalFeatures", "UsesFeature"]
+__all__ = ["JournalFeatures"]
 
 _log = structlog.get_logger("actorkit.persistence")
 
 _RETRY_AFTER_S: Final = 10.0
 """The time for which handlers do without a feature that the journal has rejected, before they ask again."""
-
-
-class UsesFeature(Attachment, frozen=True):
-    """Delays a decision until the journal uses a feature. If the journal rejects it, the handler runs again."""
-
-    name: Feature
-
-    @property
-    def feature(self) -> Feature:
-        return self.name
 
 
 class JournalFeatures:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import force_setattr, replace
 
-from actorkit.journal.protocols import Append, Feature, NewEvent, StreamOrigin
+from actorkit.journal.protocols import Append, NewEvent, StreamOrigin
 from actorkit.journal.records import DELETED_TYPE
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.events import Event, EventCodec
@@ -56,18 +56,13 @@ class StartsStream(Attachment, frozen=True):
     def add_to(self, append: Append) -> Append:
         return replace(append, origin=StreamOrigin(self.sequence, deletes=self.deletes))
 
-    @property
-    def feature(self) -> Feature:
-        return "deletion" if self.deletes else "retention"
-
-    @property
-    def fails_without_feature(self) -> bool:
-        # A checkpoint is optional: its handler runs again, and leaves it out.
-        return self.deletes
-
-    @property
-    def discards_snapshots(self) -> bool:
-        return self.deletes
+    @classmethod
+    def at(cls, sequence: int, *, deletes: bool) -> StartsStream:
+        """Return the attachment for a deletion or a checkpoint with this sequence."""
+        if deletes:
+            return cls(sequence, True, feature="deletion", fails_without_feature=True, discards_snapshots=True)
+        # A checkpoint is optional. If the journal rejects the feature, the handler runs again and leaves it out.
+        return cls(sequence, False, feature="retention")
 
 
 class EntityCodec(EventCodec):

@@ -26,12 +26,12 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import HandlerDeclaration, command, query
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.entity import entity_of
-from actorkit.persistence.features import UsesFeature
 from actorkit.persistence.housekeeping import delete_if_possible
 from actorkit.workflow.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.causes import encode_cause
@@ -511,7 +511,7 @@ class RunEntity(
         if keep is None or not features.may_try("retention"):
             return ""
         # Release 0.1.1 cannot read a checkpoint and ignores a salt, so it must be locked out first.
-        decision.attach(UsesFeature("retention"))
+        decision.attach(Attachment(feature="retention"))
         period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
         if self.state.phase and self.state.began_us // period_us != decision.time_us // period_us:
             self.__checkpoint__()
