@@ -10,7 +10,6 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import EventError, JournalCorrupt
-from actorkit.journal.archive.loading import recent_events_only
 from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
@@ -145,9 +144,7 @@ async def find_entities(
 async def version_at(store: Store, entity: str, time: datetime | None = None) -> int:
     """The version that an entity had at a time, or has now; 0 if it had no events."""
     if time is None:
-        # The newest event of a stream is never only in the archive.
-        with recent_events_only():
-            return await last_sequence(store, entity)
+        return await last_sequence(store, entity)
     return await last_sequence(store, entity, until_us=microseconds_of(time))
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
-from actorkit.journal.removal import gaps_in, removal_store
+from actorkit.journal.removal import gaps_in
 
 __all__ = ["has_archived", "has_removed"]
 
@@ -17,7 +17,7 @@ _FIRST_WINDOW: Final = 64
 
 async def has_archived(store: Store, *, since_us: int) -> bool:
     """False if the archive has no record from this time on. True if it has one, or if that cannot be ruled out."""
-    archive = _archive_of(store)
+    archive = parts_of(store).archive
     if archive is None or not await archive.index.is_used():
         return False
     unknown: dict[int, tuple[int, int]] = {}
@@ -38,7 +38,7 @@ async def has_archived(store: Store, *, since_us: int) -> bool:
 
 async def has_removed(store: Store, *, since_us: int) -> bool:
     """False if retention has removed no record from this time on. True if it has, or if that cannot be ruled out."""
-    if removal_store(store) is not None:
+    if parts_of(store).removals is not None:
         for shard in await store.status():
             if shard.head and await _has_gap(store, shard.shard, shard.head, since_us):
                 return True
@@ -63,10 +63,5 @@ async def _has_gap(store: Store, shard: int, head: int, since_us: int) -> bool:
 
 async def _in_database(store: Store, shard: int, *, after: int) -> Recorded | None:
     """The shard's next record that can be read without the archive."""
-    archive = _archive_of(store)
+    archive = parts_of(store).archive
     return next(iter(await (store if archive is None else archive.index).read_log(shard, after=after, limit=1)), None)
-
-
-def _archive_of(store: Store) -> ArchiveReader | None:
-    archive = getattr(store, "archive", None)
-    return archive if isinstance(archive, ArchiveReader) else None

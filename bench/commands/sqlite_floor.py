@@ -18,7 +18,7 @@ from typing import Any
 
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite.schema import connect, prepare
+from actorkit.journal.sqlite.setup import connect, prepare
 from actorkit.journal.sqlite.statements import insert_many
 
 __all__ = ["GroupCommitFloor", "Row", "SingleCommitFloor", "new_rows", "open_floor"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 import shutil
 import sys
 from contextlib import suppress
@@ -295,13 +296,13 @@ async def test_the_command_takes_an_expired_run_out_of_the_archive(tmp_path, col
         await system.served()
         assert await system.get(archived_welcome, "w").result() is None
         await system.retention.sweep()
-    assert "1 replaced files stay" in (await actorkit(*command)).stdout
+    assert re.search(r"\b1 replaced.*stay", (await actorkit(*command)).stdout)
     assert "needle" in repr(in_files(cold))
-    assert "Deleted 1 replaced files" in (await actorkit(*command, "--keep-replaced", "0s")).stdout
+    assert "Deleted 1 " in (await actorkit(*command, "--keep-replaced", "0s")).stdout
     assert streams_in_files(cold) == {f"{JAR}/a"}
     await actorkit("journal", "verify", url)
     (cold / "notes" / "journals" / "staging").touch()
-    assert "Warning: removed records remain" in (await actorkit(*command)).stderr
+    assert "notes/journals/staging" in (await actorkit(*command)).stderr
 
 
 OLD_READER = """

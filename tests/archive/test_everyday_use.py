@@ -309,7 +309,7 @@ async def test_a_process_without_the_extra_is_told_to_install_it(tmp_path, cold,
     await archive(url, cold)
     monkeypatch.setitem(sys.modules, "zstandard", None)
     async with opened(url) as store:
-        with pytest.raises(JournalUnavailable, match=r"actorkit\[archive\]"):
+        with pytest.raises(JournalUnavailable, match="obstore zstandard"):
             await everything(store)
 
 

@@ -6,8 +6,9 @@ from itertools import count
 
 import pytest
 
-from actorkit.journal.bulk import UNDECIDED
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import parts_of
+from actorkit.journal.records import UNDECIDED
 from actorkit.journal.settings import ArchiveSettings
 from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
 from tests.archive.kit import SHARDS, archive_until, in_database
@@ -64,7 +65,9 @@ async def compare(rng, store, model, now_us):
         since_us = rng.choice([0, rng.randint(0, now_us)])
         await same("find_key", stream, rng.choice(KEYS), since_us=since_us)
         asked = [(stream, key, since_us) for key in KEYS if key]
-        for question, outcome, stored in zip(asked, *[await s.find_keys(asked) for s in (store, model)], strict=True):
+        for question, outcome, stored in zip(
+            asked, *[await parts_of(s).bulk.find_keys(asked) for s in (store, model)], strict=True
+        ):
             assert outcome in (stored, UNDECIDED), question
         await same("recent_keys", stream, since_us=since_us, limit=rng.randint(0, 9))
         await same("count_keys", stream, since_us=since_us)

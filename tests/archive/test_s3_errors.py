@@ -89,18 +89,18 @@ async def test_an_unusable_variable_is_named(s3, monkeypatch, name, value):
 @pytest.mark.parametrize(
     ("status", "code", "words"),
     [
-        (404, "NoSuchBucket", "bucket does not exist"),
-        (404, None, "not that of an S3 server"),
-        (200, None, "not that of an S3 server"),
+        (404, "NoSuchBucket", "NoSuchBucket.*account"),
+        (404, None, "S3 server"),
+        (200, None, "S3 server"),
         (301, "PermanentRedirect", "another region"),
         (400, "AuthorizationHeaderMalformed", "another region"),
         (400, "ExpiredToken", "expired"),
         (403, "AccessDenied", "permission"),
-        (403, "InvalidAccessKeyId", "does not know the key id"),
-        (403, "SignatureDoesNotMatch", "secret key is wrong"),
+        (403, "InvalidAccessKeyId", "key id"),
+        (403, "SignatureDoesNotMatch", "secret key"),
         (403, "RequestTimeTooSkewed", "clock"),
         (403, "InvalidObjectState", "offline storage class"),
-        (503, "SlowDown", "503 SlowDown. Retry later"),
+        (503, "SlowDown", "503 SlowDown.*Retry"),
     ],
 )
 async def test_an_answer_is_reported_as_what_it_is(s3, status, code, words):
@@ -115,11 +115,11 @@ async def test_a_failure_before_the_answer_is_reported_as_what_it_is(s3, monkeyp
         closed.bind(("127.0.0.1", 0))
         with pytest.raises(JournalUnavailable, match="refused the connection"):
             await s3.read(f"?endpoint=http://127.0.0.1:{closed.getsockname()[1]}")
-    with pytest.raises(JournalUnavailable, match="does not speak TLS"):
+    with pytest.raises(JournalUnavailable, match="TLS"):
         await s3.read(f"?endpoint={s3.url.replace('http', 'https')}")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     with pytest.raises(ConfigurationError, match="Set both"):
         await s3.read()
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
-    with pytest.raises(JournalUnavailable, match="no credentials were found, because"):
+    with pytest.raises(JournalUnavailable, match="AWS_ACCESS_KEY_ID"):
         await s3.read()

@@ -130,7 +130,7 @@ async def test_while_another_process_holds_the_file_it_says_that_nothing_was_sto
     journal = await opened(file, busy_timeout_s=1.0)
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="holds the lock file"):
+        with pytest.raises(JournalUnavailable, match="lock file"):
             await journal.append([some_append(0)])
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -80,10 +81,10 @@ async def test_what_a_batch_failed_with_counts_also_when_nobody_waits_for_it_any
     await asyncio.wait([waiting])
     process.kill()
     await ended(journal)
-    assert journal._writer is not None
-    assert journal._writer.connection.unsettled
+    assert journal._database._writer is not None
+    assert journal._database._writer.connection.in_doubt
     assert await sequences(journal) in ([], [1])
-    assert not journal._writer.connection.unsettled
+    assert not journal._database._writer.connection.in_doubt
 
 
 @pytest.mark.parametrize(
@@ -109,7 +110,7 @@ async def test_one_that_does_not_answer_is_ended_by_force_and_the_thread_goes_on
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """P11: it may have been stopped, with or without the lock; without it this process keeps its leases."""
-    monkeypatch.setattr(sqlite_process, "_SILENT_MAX_S", 0.5)
+    monkeypatch.setattr(sqlite_process, "_ANSWER_MAX_S", 0.5)
     journal = await opened(file, busy_timeout_s=1.0)
     process_of(journal).send_signal(signal.SIGSTOP)
     with pytest.raises(AppendUncertain):
@@ -127,7 +128,7 @@ async def test_what_waits_for_it_is_bounded(file: Path) -> None:
     process.send_signal(signal.SIGSTOP)
     waiting = [asyncio.ensure_future(journal.append([some_append(n)])) for n in range(8)]
     await asyncio.sleep(0)
-    with pytest.raises(JournalUnavailable, match="8 writes are waiting"):
+    with pytest.raises(JournalUnavailable, match=r"^8 .*jobs_max"):
         await journal.append([some_append(8)])
     process.send_signal(signal.SIGCONT)
     assert await asyncio.gather(*waiting) == [[Appended(n + 1)] for n in range(8)]
@@ -167,6 +168,14 @@ async def test_nothing_is_imported_from_the_current_directory(
     await journal.close()
 
 
+def test_the_process_imports_neither_the_runtime_nor_the_store() -> None:
+    command = sqlite_process._command()
+    command[command.index("-c") + 1] = sqlite_process._MAIN.replace("main()", "print(*sys.modules)")
+    modules = set(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split())
+    assert "actorkit.journal.sqlite.append" in modules
+    assert modules.isdisjoint({"actorkit.node", "actorkit.persistence", "actorkit.journal.archive", "aiosqlite"})
+
+
 async def test_modules_come_from_where_they_come_from_here(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,7 +184,7 @@ async def test_modules_come_from_where_they_come_from_here(
     program = "import witness, sys; sys.exit(witness.STATUS)"
     (elsewhere / "witness.py").write_text("STATUS = 42\n")
     monkeypatch.setattr(sys, "path", [str(elsewhere), *sys.path])
-    monkeypatch.setattr(sqlite_process, "_MAIN", sqlite_process._MAIN.partition("from")[0] + program)
+    monkeypatch.setattr(sqlite_process, "_MAIN", sqlite_process._MAIN.partition("from actorkit")[0] + program)
     process = sqlite_process.AppendProcess(str(file), SqliteSettings(), sqlite_process._command(), None)
     # It may have ended before it is spoken to, or after.
     with pytest.raises(JournalUnavailable, match=r"append process .* exited"):
@@ -237,7 +246,7 @@ async def test_its_time_limit_holds_although_it_was_started_by_a_thread_that_tak
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="holds the lock file"):
+        with pytest.raises(JournalUnavailable, match="lock file"):
             await journal.append([some_append(0)])
     await journal.close()
 
@@ -276,7 +285,7 @@ def test_it_serves_a_loop_in_any_thread(file: Path, new_loop: Callable[[], async
 
 async def test_a_close_that_is_cancelled_leaves_no_thread(file: Path) -> None:
     journal = await opened(file, process_after_appends=None)
-    writer = journal._writer
+    writer = journal._database._writer
     assert writer is not None
     with open(f"{file}-lock", "rb+") as held:  # noqa: ASYNC230 - a lock, not data
         fcntl.flock(held, fcntl.LOCK_EX)

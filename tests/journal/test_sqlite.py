@@ -62,13 +62,13 @@ async def sequences(journal: SqliteJournal, stream: str = "pool/a") -> list[int]
 
 
 async def test_a_missing_directory_is_named(tmp_path: Path) -> None:
-    with pytest.raises(JournalUnavailable, match="there is no directory"):
+    with pytest.raises(JournalUnavailable, match=r"directory \S+none\."):
         await opened(tmp_path / "none" / "journal.db")
 
 
 async def test_a_file_that_is_no_database_is_left_alone(file: Path) -> None:
     file.write_bytes(b"my precious notes\n" * 500)
-    with pytest.raises(ConfigurationError, match="not an SQLite database"):
+    with pytest.raises(ConfigurationError, match="SQLite database"):
         await opened(file)
     assert file.read_bytes() == b"my precious notes\n" * 500
 
@@ -263,7 +263,7 @@ async def test_a_file_that_another_process_has_locked_is_unavailable(journal: Sq
     journal = await opened(file, busy_timeout_s=0.05)
     foreign = sqlite3.connect(file, isolation_level=None)
     foreign.execute("BEGIN IMMEDIATE")
-    with pytest.raises(JournalUnavailable, match="process holds the file"):
+    with pytest.raises(JournalUnavailable, match="SQLITE_BUSY"):
         await journal.append([some_append(1)])
     assert await sequences(journal) == [1]
     with pytest.raises(JournalUnavailable):
@@ -280,7 +280,7 @@ async def test_waiting_for_a_turn_is_bounded(journal: SqliteJournal, file: Path)
     journal = await opened(file, busy_timeout_s=0.05)
     with open(f"{file}-lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with pytest.raises(JournalUnavailable, match="holds the lock file"):
+        with pytest.raises(JournalUnavailable, match="lock file"):
             await journal.append([some_append(0)])
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()
@@ -320,13 +320,13 @@ async def test_two_processes_take_turns(file: Path, spawn: Callable[..., subproc
 
 def limit_pages(journal: SqliteJournal, extra: int) -> asyncio.Future[Any]:
     """Lets the database grow by only so many pages more, which is what a full disk looks like."""
-    assert journal._writer is not None
+    assert journal._database._writer is not None
 
     def limit(db: sqlite3.Connection) -> None:
         pages = db.execute("PRAGMA page_count").fetchone()[0]
         db.execute(f"PRAGMA max_page_count={pages + extra}").fetchall()
 
-    return asyncio.ensure_future(journal._writer.run(limit))
+    return asyncio.ensure_future(journal._database.write(limit))
 
 
 @pytest.mark.verifies("a full disk")
@@ -414,8 +414,9 @@ async def test_an_io_error_is_uncertain_and_nothing_counts_as_absent_until_a_com
         journal.find_key("pool/a", "k", since_us=0),
         journal.status(),
     ):
-        with pytest.raises(JournalUnavailable, match="a commit has failed"):
+        with pytest.raises(JournalUnavailable) as caught:
             await read
+        assert isinstance(caught.value.__cause__, AppendUncertain)
     db.breaks = lambda statement: None
     assert await sequences(journal) == [1]
     assert await journal.append([some_append(1)]) == [Appended(2)]
@@ -425,14 +426,14 @@ async def test_storing_nothing_settles_what_has_failed(
     breaking: tuple[SqliteJournal, Breaking],
 ) -> None:
     journal, db = breaking
-    assert journal._writer is not None
+    assert journal._database._writer is not None
     db.breaks = on("COMMIT", "SQLITE_IOERR_WRITE")
     with pytest.raises(AppendUncertain):
         await journal.append([some_append(1)])
-    assert journal._writer.connection.unsettled
+    assert journal._database._writer.connection.in_doubt
     db.breaks = lambda statement: None
     assert await journal.append([some_append(9)]) != []
-    assert not journal._writer.connection.unsettled
+    assert not journal._database._writer.connection.in_doubt
 
 
 @pytest.mark.verifies("a write times out but was committed", "an fsync error, then a restart")
@@ -495,7 +496,7 @@ async def test_an_error_that_nobody_foresaw_fails_closed_and_tells_everybody(
 ) -> None:
     """P12: the thread does not die silently while calls wait for it."""
     pytest.importorskip("fcntl")
-    assert journal._writer is not None
+    assert journal._database._writer is not None
     await journal.append([some_append(0)])
     monkeypatch.setattr(sqlite_lock, "fcntl", NoLocks)
     calls = [journal.append([some_append(1)]), journal.enter_release("digest"), journal.append([some_append(2)])]
@@ -506,19 +507,19 @@ async def test_an_error_that_nobody_foresaw_fails_closed_and_tells_everybody(
         await journal.append([some_append(1)])
     with pytest.raises(JournalFailed):
         await journal.read_stream("pool/a", after=0, limit=9)
-    assert journal._writer._thread.is_alive()
+    assert journal._database._writer._thread.is_alive()
 
 
 async def test_a_checkpoint_that_raises_something_else_fails_closed_but_the_commit_before_it_counts(
     breaking: tuple[SqliteJournal, Breaking], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal, _ = breaking
-    assert journal._writer is not None
+    assert journal._database._writer is not None
 
     def denied() -> int:
         raise PermissionError(13, "Permission denied")
 
-    monkeypatch.setattr(journal._writer.connection.checkpointer, "_wal_bytes", denied)
+    monkeypatch.setattr(journal._database._writer.connection.checkpointer, "_wal_bytes", denied)
     assert await journal.append([some_append(1, b"x" * 900_000)]) == [Appended(2)]
     with pytest.raises(JournalFailed, match="Permission denied"):
         await journal.append([some_append(2)])
@@ -526,7 +527,7 @@ async def test_a_checkpoint_that_raises_something_else_fails_closed_but_the_comm
 
 async def test_no_memory_in_mid_commit_is_in_doubt(breaking: tuple[SqliteJournal, Breaking]) -> None:
     journal, db = breaking
-    assert journal._writer is not None
+    assert journal._database._writer is not None
 
     def no_memory(statement: str) -> str | None:
         if statement == "COMMIT":
@@ -536,15 +537,15 @@ async def test_no_memory_in_mid_commit_is_in_doubt(breaking: tuple[SqliteJournal
     db.breaks = no_memory
     with pytest.raises(MemoryError):
         await journal.append([some_append(1)])
-    assert journal._writer.connection.unsettled
+    assert journal._database._writer.connection.in_doubt
     db.breaks = lambda statement: None
     assert await sequences(journal) == [1]
 
 
 async def test_a_contradiction_in_the_file_harms_only_the_appends_that_meet_it(journal: SqliteJournal) -> None:
-    assert journal._writer is not None
+    assert journal._database._writer is not None
     await journal.append([some_append(0), some_append(0, stream="pool/b", shard=1)])
-    await journal._writer.run(lambda db: db.execute("UPDATE shard SET head = 0 WHERE shard = 1"))
+    await journal._database.write(lambda db: db.execute("UPDATE shard SET head = 0 WHERE shard = 1"))
     for n in range(1, 3):
         got = await journal.append(
             [
@@ -632,6 +633,13 @@ async def test_snapshots_saved_at_once_are_all_stored(journal: SqliteJournal) ->
         assert await journal.load_snapshots(snapshot.stream) == [snapshot]
 
 
+async def test_add_rows_takes_the_keyword_of_the_protocol_and_the_deprecated_one(journal: SqliteJournal) -> None:
+    await journal.add_rows("release", rows=[(1, b"a")])
+    with pytest.warns(DeprecationWarning, match="rows_"):
+        await journal.add_rows("release", rows_=[(2, b"b")])
+    assert await journal.read_rows("release", after=(0,), limit=9) == [(1, b"a"), (2, b"b")]
+
+
 async def test_too_many_waiting_writes_are_unavailable(journal: SqliteJournal, file: Path) -> None:
     fcntl = pytest.importorskip("fcntl")
     await journal.close()
@@ -652,12 +660,12 @@ async def test_a_snapshot_is_in_the_transaction_that_is_waited_for_also_where_ta
     if begins_at_once is None:
         pytest.skip("platform: only Python 3.12 and later has tasks that begin at once")
     saved: list[int] = []
-    monkeypatch.setattr(sqlite_snapshots, "save_snapshots", lambda db, snapshots: saved.append(len(snapshots)))
+    monkeypatch.setattr(sqlite_snapshots, "_save", lambda db, snapshots: saved.append(len(snapshots)))
 
-    async def at_once(body: Callable[[Any], None], *, pages: Callable[[], int]) -> None:
+    async def at_once(body: Callable[[Any], None], pages: Callable[[], int]) -> None:
         body(None)
 
-    monkeypatch.setattr(journal._writer, "run", at_once)
+    monkeypatch.setattr(journal._database._writer, "run", at_once)
     asyncio.get_running_loop().set_task_factory(begins_at_once)
     await journal.save_snapshot(StoredSnapshot("pool/a", 1, 1, b""), keep=1)
     asyncio.get_running_loop().set_task_factory(None)
@@ -669,7 +677,7 @@ def test_snapshots_that_one_loop_has_left_behind_do_not_hold_up_the_next(file: P
 
     async def left_behind() -> None:
         await journal.open(SHARDS)
-        await journal._snapshots_lock.acquire()
+        await journal.own_parts.snapshots._saving.acquire()
         saving = asyncio.ensure_future(journal.save_snapshot(StoredSnapshot("pool/a", 1, 1, b""), keep=1))
         await asyncio.sleep(0)
         saving.cancel()
@@ -677,7 +685,6 @@ def test_snapshots_that_one_loop_has_left_behind_do_not_hold_up_the_next(file: P
 
     async def go_on() -> None:
         await journal.open(SHARDS)
-        journal._snapshots_lock.release()
         await asyncio.wait_for(journal.save_snapshot(StoredSnapshot("pool/a", 2, 1, b""), keep=1), 10)
         assert [snapshot.sequence for snapshot in await journal.load_snapshots("pool/a")] == [2]
         await journal.close()

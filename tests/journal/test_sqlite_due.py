@@ -16,8 +16,8 @@ from actorkit.journal.checks import INT64_MAX
 from actorkit.journal.protocols import Appended, Reminder, RunNote, Sending
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite.due import FIND_DUE, READ_CALLS, DueRows, find_parameters, page_of
-from actorkit.journal.sqlite.events import starts_of
+from actorkit.journal.sqlite.log import starts_of
+from actorkit.journal.sqlite.outbox import FIND_DUE, READ_CALLS, DueRows, find_parameters, page_of
 from actorkit.journal.sqlite.runs import ACTIVE_RUNS, READ_RUNS
 from actorkit.testing.contract.journal import owing, some_append, take_shards
 

@@ -14,7 +14,7 @@ from actorkit.errors import JournalCorrupt
 from actorkit.journal.protocols import EventPage
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite.events import READ_EVENTS, page_of
+from actorkit.journal.sqlite.log import READ_EVENTS, page_of
 from actorkit.testing.contract.journal import some_append, take_shards
 
 PAGE_MAX_BYTES = 1000
@@ -84,5 +84,5 @@ async def test_payloads_that_are_not_of_their_lengths_are_corruption() -> None:
     row = (2, 5, "[1,2]", '["a","a"]', "[1,1]", "3s2s", b"abcde")
     assert page_of("pool/a", [row]).payloads == [b"abc", b"de"]
     for content in (b"abcd", b"abcdef", b""):
-        with pytest.raises(JournalCorrupt, match="pool/a from 1 on"):
+        with pytest.raises(JournalCorrupt, match="pool/a from 1 "):
             page_of("pool/a", [(*row[:-1], content)])

@@ -6,17 +6,19 @@ from __future__ import annotations
 
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeAlias
 
 import pytest
 
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Held
-from actorkit.journal.sqlite import SqliteJournal
-from actorkit.journal.sqlite import members as sqlite_members
+from actorkit.journal.sqlite import SqliteJournal, member_files
 from actorkit.testing.contract.journal import take_shards
 
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
@@ -101,6 +103,21 @@ async def test_the_shards_of_a_killed_process_are_free_at_once(
     assert await names(journal) == ["me"]
     assert await journal.acquire(range(4), owner="me") == [Acquired(shard, 2, 0) for shard in range(4)]
     assert files(file) == ["me"]
+
+
+async def test_a_dead_member_of_an_old_release_is_not_listed_and_blocks_no_feature(
+    journal: SqliteJournal, file: Path
+) -> None:
+    await journal.announce("me", b"", joins=True)
+    with closing(sqlite3.connect(file, isolation_level=None)) as db:
+        db.execute("INSERT INTO member(member, beats, record) VALUES ('old', 1, x'9298')")
+    members = parts_of(journal).members
+    assert [each.member for each in await members.list_members()] == ["me", "old"]
+    # An unlocked file is what a killed process leaves.
+    file.with_name(f"{file.name}-member-old").touch()
+    assert [each.member for each in await members.list_members()] == ["me"]
+    await journal.use_feature("deletion")
+    assert await journal.features() == {"deletion"}
 
 
 async def test_a_process_that_is_started_again_has_its_shards_at_once(
@@ -199,7 +216,7 @@ async def test_where_files_cannot_be_locked_clocks_decide(
         def flock(file: int, operation: int) -> None:
             raise OSError(37, "No locks available")
 
-    monkeypatch.setattr(sqlite_members, "fcntl", NoLocks)
+    monkeypatch.setattr(member_files, "fcntl", NoLocks)
     assert await names(journal, joins=True) == ["me"]
     assert files(file) == []
     monkeypatch.undo()

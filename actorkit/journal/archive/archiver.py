@@ -17,7 +17,6 @@ from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 import msgspec
-import structlog
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.cleaning import Cleaner, Cleanup
@@ -26,8 +25,10 @@ from actorkit.journal.archive.index import ArchiveIndex, Segment
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.archive.segments import encode_segment, record_bytes
 from actorkit.journal.packed_gaps import pack_gaps
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import gaps_in
+from actorkit.logs import get_logger
 
 __all__ = [
     "AGE_MIN",
@@ -41,7 +42,7 @@ __all__ = [
     "segments_of",
 ]
 
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 _T = TypeVar("_T")
 Progress: TypeAlias = Callable[[str, int, int], None]
@@ -57,7 +58,7 @@ _PAGE_MAX: Final = 1_024
 _PURGE_ROWS: Final = 1_000
 _PURGE_GROWTH_MAX: Final = 32
 _PURGE_IDLE_S: Final = 0.25
-"""While no node appends, deletions grow from ``_PURGE_ROWS`` rows until they take this long."""
+"""While no node appends, each delete transaction grows from ``_PURGE_ROWS`` rows until it takes this long."""
 _SHARDS_AT_ONCE: Final = 4
 _REST_ROW_S: Final = 120e-6
 """While nodes append, the archiver rests this long for each row that it writes, about six times what the row costs.
@@ -68,7 +69,7 @@ _SEGMENTS_AT_ONCE: Final = 1_000
 
 
 class ArchiveResult(msgspec.Struct):
-    """What one call of ``archive_journal`` has moved."""
+    """The totals of the records that one call of ``archive_journal`` has moved to the archive."""
 
     location: str
     records: int = 0
@@ -76,7 +77,7 @@ class ArchiveResult(msgspec.Struct):
     size_bytes: int = 0
     """The compressed size of the segments."""
     cleanup: Cleanup = msgspec.field(default_factory=Cleanup)
-    """What was done about removed records, and any problem with that."""
+    """The result of taking removed records out of the archive, including any problems."""
 
 
 class Cutoff:
@@ -91,14 +92,18 @@ class Cutoff:
         return record.time_us <= self._until_us
 
     def ends_at(self, record: Recorded) -> bool:
-        """A record from the future was stamped by a wrong clock. It must not hold back the old records after it."""
+        """Return True if the record is too young to archive, so that archiving of its shard stops there.
+
+        A record that is dated more than a day ahead comes from a wrong clock, and must not block the old records after
+        it.
+        """
         return self._until_us < record.time_us <= self._future_us
 
 
 def archive_of(store: Store) -> ArchiveReader:
-    """Raises ``ConfigurationError`` for a store that cannot have an archive."""
-    archive = getattr(store, "archive", None)
-    if not isinstance(archive, ArchiveReader):
+    """Return the store's archive. Raises ``ConfigurationError`` for a store that cannot have one."""
+    archive = parts_of(store).archive
+    if archive is None:
         raise ConfigurationError(f"{type(store).__name__} cannot have an archive. Use SQLite or PostgreSQL.")
     return archive
 
@@ -198,7 +203,7 @@ class _Archiver:
         self._heads, self._checked_s, self._is_busy = 0, 0.0, False
 
     async def estimate(self) -> int:
-        """Counts the old positions by bisection. Times need not ascend, so this is not exact."""
+        """Estimate the number of records to archive, by bisection. It is inexact if times do not ascend."""
         self._shards = await self._store.status()
         self._heads = sum(shard.head for shard in self._shards)
         self._boundaries = await self._index.boundaries() if await self._index.is_used() else {}
@@ -274,7 +279,7 @@ class _Archiver:
         raise JournalUnavailable(f"Shard {shard} or the archive's location keeps changing. Archive the journal again.")
 
     async def _read(self, shard: int, after: int, head: int) -> list[Recorded]:
-        """The old records for the next segment."""
+        """Read the old records after a position that go into the shard's next segment."""
         records: list[Recorded] = []
         size_bytes, limit, is_full = 0, _PAGE_FIRST, False
         while not is_full and (page := await self._index.read_log(shard, after=after, limit=limit)):
@@ -311,7 +316,9 @@ class _Archiver:
             self.result.size_bytes += segment.size_bytes
 
     async def _mark(self) -> None:
-        """Comes after the first upload, so that a mistyped location leaves the journal unchanged."""
+        """Mark the journal as using the archive. Call this after the first upload, so a mistyped location changes
+        nothing.
+        """
         await self._store.use_feature("archive")
         if not self._is_marked:
             await self._index.set_location(self._files.location, replace=False)
@@ -332,7 +339,7 @@ class _Archiver:
         self._report("deleted", deleted, deleted)
 
     async def _write(self, write: Callable[[], Awaitable[_T]], rows: int) -> _T:
-        """Runs one write at a time, and leaves most of the database's time to the nodes if they are appending."""
+        """Run one write at a time. If nodes are appending, pause afterwards, so that they are not slowed down."""
         loop = asyncio.get_running_loop()
         async with self._writing:
             began_s = loop.time()
@@ -355,7 +362,7 @@ class _Archiver:
 
 
 async def segments_of(store: Store) -> AsyncIterator[Segment]:
-    """Yields all segments of a journal, by shard and position."""
+    """Yield all segments of a journal, by shard and position."""
     index = archive_of(store).index
     for shard in sorted(await index.boundaries()) if await index.is_used() else ():
         after = 0

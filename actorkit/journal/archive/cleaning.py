@@ -39,7 +39,7 @@ _REPORTED_MAX: Final = 20
 
 
 class Cleanup(msgspec.Struct):
-    """What one call of ``archive_journal`` has done about records that retention had removed."""
+    """How one call of ``archive_journal`` has cleaned the archive of records that retention had removed."""
 
     records: int = 0
     """The number of removed records in the segments that were replaced."""
@@ -56,7 +56,7 @@ class Cleanup(msgspec.Struct):
 
 
 class Cleaner:
-    """One run. ``write(operation, rows)`` runs a write to the index at a pace that spares the nodes."""
+    """One cleanup of the archive. ``write(operation, rows)`` writes to the index at a pace that spares the nodes."""
 
     def __init__(
         self,
@@ -78,10 +78,12 @@ class Cleaner:
         self._keep_s = keep_s
         self._delete_unlisted = delete_unlisted
         self._notes: dict[str, list[int]] = {}
-        """The times of the notes on each file of the current shard."""
+        """For each file of the current shard, the times at which notes have marked it as replaced."""
 
     async def run(self) -> Cleanup:
-        """Reports a failure as a problem, because the archiver may lack the permission to list and delete files."""
+        """Clean every shard. A failure goes into ``problems``, because the archiver may not be allowed to list or
+        delete.
+        """
         is_wanted = self._delete_unlisted or bool(await self._store.features() - {"archive"})
         try:
             place, instance = await self._index.identity()
@@ -152,7 +154,7 @@ class Cleaner:
         return last - first + 1 - sum(min(gap.last, last) - max(gap.first, first) + 1 for gap in gaps.all)
 
     async def _replace(self, old: Segment, *, may_go: bool) -> None:
-        """Does nothing if another run has replaced the segment meanwhile."""
+        """Replace a segment by a version without its removed records, unless another cleanup was faster."""
         try:
             name, data = await self._files.read_version(old.name, old.size_bytes)
         except SegmentUnreadable:
@@ -177,7 +179,7 @@ class Cleaner:
         self._result.replaced_segments += 1
 
     async def _clean_unlisted(self, versions: list[str], boundary: int) -> None:
-        """Cleans up the versions of a segment that the index does not have. They may belong to another journal."""
+        """Retire the files of a segment that the index does not list, unless they may belong to another journal."""
         is_ours = self._delete_unlisted or any(name in self._notes for name in versions)
         # Beyond the boundary, an archiver may be about to list the file.
         if is_ours and SegmentName.of(versions[0]).last <= boundary:
@@ -187,7 +189,7 @@ class Cleaner:
             self._result.unlisted_files += len(versions)
 
     async def _retire(self, name: str, *, successor: Segment | None = None, keep_s: float | None = None) -> None:
-        """Deletes a file that the index does not list, if it has waited long enough and its successor is intact."""
+        """Delete a replaced file, if it has been kept long enough and the segment that replaces it is intact."""
         if name not in self._notes:
             await self._note(name)
         if self._now_s - max(self._notes[name]) < (self._keep_s if keep_s is None else keep_s):

@@ -11,11 +11,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.index import Segment
 from actorkit.journal.archive.locations import parse_location
 from actorkit.journal.archive.segments import SegmentName, check_installed, decode_segment, has_name
-from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
 __all__ = ["ArchiveFiles", "SegmentMissing", "SegmentUnreadable"]
@@ -29,33 +30,36 @@ class SegmentUnreadable(JournalCorrupt):
 
 
 class SegmentMissing(SegmentUnreadable):
-    """The archive has no file of this name."""
+    """The archive has no file with the segment's name."""
 
 
 class _Storage(Protocol):
-    """Raises ``FileNotFoundError`` for a missing file, and ``OSError``, without secrets, for any other failure."""
+    """A directory or an S3 bucket that holds files.
+
+    Methods raise ``FileNotFoundError`` for a missing file, and an ``OSError`` without secrets for any other failure.
+    """
 
     async def read(self, name: str, start: int, size_bytes: int) -> bytes:
-        """Returns fewer bytes if the file is shorter."""
+        """Read a byte range of a file. The result is shorter if the file ends within the range."""
         ...
 
     async def write(self, name: str, data: bytes) -> None:
-        """The file is complete and durable when this returns."""
+        """Write a file, and return once it is complete and durable."""
         ...
 
     async def names(self, folder: str) -> list[str]:
-        """The files in a folder that has no folders, each with the folder's name. Empty if it does not exist."""
+        """Return the paths of the files in a folder without subfolders. A missing folder is empty."""
         ...
 
     async def delete(self, name: str) -> None:
-        """A missing file is no error."""
+        """Delete a file, if it exists."""
         ...
 
     def close(self) -> None: ...
 
 
 class ArchiveFiles:
-    """The files at one location. Raises ``ConfigurationError`` for a bad location or a missing package."""
+    """An archive's files at one location. Raises ``ConfigurationError`` for a bad location or a missing package."""
 
     def __init__(self, location: str | os.PathLike[str], settings: ArchiveSettings) -> None:
         place = parse_location(location)
@@ -69,12 +73,12 @@ class ArchiveFiles:
         try:
             from actorkit.journal.archive.s3 import S3Storage
         except ModuleNotFoundError as error:
-            text = "An archive in S3 needs the package obstore: pip install 'actorkit[archive]'"
+            text = missing_package("An archive in S3", "obstore", extra="archive")
             raise ConfigurationError(text) from error
         self._storage = S3Storage(place, settings.timeout_s)
 
     async def read(self, name: str, start: int, size_bytes: int) -> bytes:
-        """Raises ``JournalCorrupt`` for a missing segment, and ``JournalUnavailable`` if a retry may help."""
+        """Read a byte range of a file. Raises ``SegmentMissing``, or ``JournalUnavailable`` if a retry may help."""
         try:
             return await self._limited(self._storage.read(name, start, size_bytes))
         except FileNotFoundError:
@@ -89,21 +93,21 @@ class ArchiveFiles:
             ) from None
 
     async def read_whole(self, name: str, size_bytes: int) -> bytes:
-        """Reads a segment and checks its hash."""
+        """Read a whole segment, and check its hash."""
         data = await self.read(name, 0, size_bytes)
         if not has_name(data, name):
             raise self.damaged(name)
         return data
 
     async def read_version(self, name: str, size_bytes: int) -> tuple[str, bytes]:
-        """Reads a segment, or another version if it is missing. Returns the name of the file, and its content."""
+        """Read a segment, or another version of it if it is missing. Return the name and content of the file read."""
         try:
             return name, await self.read_whole(name, size_bytes)
         except SegmentMissing as missing:
             return await self.read_substitute(name, missing)
 
     async def read_substitute(self, name: str, missing: SegmentMissing) -> tuple[str, bytes]:
-        """Reads the largest other version of a missing segment. Raises ``missing`` if there is none."""
+        """Read the largest other version of a missing segment. Raises ``missing`` if there is none."""
         original, found = SegmentName.of(name).original, list[tuple[str, bytes]]()
         try:
             names = await self.names(name.partition("/")[0])
@@ -119,35 +123,35 @@ class ArchiveFiles:
         return found[0]
 
     async def write_segment(self, segment: Segment, data: bytes, records: list[Recorded]) -> None:
-        """Stores a segment, reads it back, and compares its records."""
+        """Store a segment, read it back, and check that it has these records."""
         await self.write(segment.name, data)
         stored = await self.read_whole(segment.name, segment.size_bytes)
         if await asyncio.to_thread(decode_segment, stored) != records:
             raise self.damaged(segment.name)
 
     async def names(self, folder: str) -> list[str]:
-        """The files in a folder. Raises ``JournalUnavailable``."""
+        """Return the paths of the files in a folder. Raises ``JournalUnavailable`` on failure."""
         try:
             return await self._limited(self._storage.names(folder))
         except OSError as error:
             raise JournalUnavailable(f"The archive at {self.location} cannot be listed: {error}") from None
 
     async def delete(self, name: str) -> None:
-        """Raises ``JournalUnavailable``."""
+        """Delete a file, if it exists. Raises ``JournalUnavailable`` on failure."""
         try:
             await self._limited(self._storage.delete(name))
         except OSError as error:
             raise JournalUnavailable(f"The file {name} cannot be deleted from {self.location}: {error}") from None
 
     async def write(self, name: str, data: bytes) -> None:
-        """Stores a file durably. Raises ``JournalUnavailable``."""
+        """Store a file durably. Raises ``JournalUnavailable`` on failure."""
         try:
             await self._limited(self._storage.write(name, data))
         except OSError as error:
             raise JournalUnavailable(f"The archive at {self.location} cannot be written: {error}") from None
 
     def close(self) -> None:
-        """Ends the threads. Reads that are under way finish."""
+        """Stop the threads that access the files. Reads that have begun still finish."""
         self._storage.close()
 
     def damaged(self, name: str) -> SegmentUnreadable:
@@ -208,7 +212,7 @@ class _Directory:
             with open(descriptor, "wb") as file:
                 file.write(data)
                 file.flush()
-                # Whoever may read the archive's directory may read the segment. Nodes often run as another user.
+                # Give the segment the read permissions of the archive's directory. Nodes often run as another user.
                 os.chmod(part, self._root.stat().st_mode & 0o644)
                 os.fsync(descriptor)
             os.replace(part, path)

@@ -1,4 +1,4 @@
-"""The part of the archive that stays in the database: its location, its segments, and where each stream is in them.
+"""The archive's index in the database: the archive's location, its segments, and the place of each stream in them.
 
 The segments of a shard cover its log up to its **boundary**. Every position up to the boundary is in a segment or in
 a gap. Four kinds of archived records also stay in the database:
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
-from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import Recorded
 
 __all__ = ["ArchiveIndex", "Block", "Segment", "StreamEntry", "TableSize", "without_mark"]
 
@@ -28,7 +28,7 @@ class Segment(NamedTuple):
     name: str
     size_bytes: int
     summary: bytes
-    """The encoded ``TypeTotals`` of its records, by entity type."""
+    """The encoded ``TypeTotals`` of the segment's records, by entity type."""
 
 
 class StreamEntry(NamedTuple):
@@ -36,11 +36,12 @@ class StreamEntry(NamedTuple):
 
     stream: str
     last_sequence: int
-    """0 if none of the records is an event."""
+    """The sequence of the stream's last event in the segment, or 0 if none of its records there is an event."""
     keyed_us: int | None
     """The time of the newest record with an idempotency key."""
     keys: bytes
-    """The fingerprints of those keys, concatenated. They spare the look-up of a new key from reading the archive."""
+    """The concatenated fingerprints of the records' idempotency keys. With them, looking up a new key reads no segment.
+    """
     start: int
     size_bytes: int
     checksum: int
@@ -52,7 +53,7 @@ class Block(NamedTuple):
     location: str
     name: str
     segment: int
-    """The last position of the segment."""
+    """The last position of the segment, which identifies the segment within its shard."""
     start: int
     size_bytes: int
     checksum: int
@@ -69,51 +70,54 @@ class ArchiveIndex(Protocol):
     """The archive's tables in one database engine. Only ``is_used`` and ``table_sizes`` work before ``use_feature``."""
 
     async def is_used(self) -> bool:
-        """True if the journal is marked as using the archive."""
+        """Return True if the journal is marked as using the archive."""
         ...
 
     async def location(self) -> str | None: ...
 
     async def set_location(self, location: str, *, replace: bool) -> None:
-        """Stores the location. Without ``replace``, a location that has segments stays."""
+        """Store the archive's location. Without ``replace``, do nothing if the archive already has segments."""
         ...
 
     async def boundaries(self) -> dict[int, int]:
-        """The last archived position of each shard that has segments."""
+        """Return the last archived position of each shard that has segments."""
         ...
 
     async def segments(self, shard: int, *, after: int, limit: int) -> list[Segment]:
-        """The shard's segments that end after a position, ascending."""
+        """Return the shard's segments that end after a position, in ascending order."""
         ...
 
     async def blocks(self, stream: str, *, after_sequence: int, after_segment: int, limit: int) -> list[Block]:
-        """The stream's blocks whose ``last_sequence`` and ``segment`` are greater than these, ascending."""
+        """Return the stream's blocks with an event after ``after_sequence``, in segments after ``after_segment``."""
         ...
 
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
-        """The stream's blocks with keys from ``since_us`` on, in segments that end after a position, newest first.
+        """Return the stream's blocks that have an idempotency key from ``since_us`` on, newest first.
 
-        A fingerprint that is not empty must occur among the block's.
+        Only segments that end after position ``after`` count. A ``fingerprint`` that is not empty must occur in the
+        block.
         """
         ...
 
     async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        """The ``keys`` of the blocks with a keyed record, for pairs of stream and ``since_us``, each with its index."""
+        """Return the key fingerprints for pairs of stream and ``since_us``, as (index of the pair, ``keys`` of a
+        block).
+        """
         ...
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
-        """The positions of the stream's keyed records in the database, from ``since_us`` on."""
+        """Return the positions of the stream's keyed records that are in the database, from ``since_us`` on."""
         ...
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        """Like ``Journal.read_log``, but only the records in the database."""
+        """Read a shard's log like ``Journal.read_log``, but return only the records that are in the database."""
         ...
 
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
-        """Lists a segment, in one transaction.
+        """Add a segment to the index, in one transaction.
 
-        Does nothing unless the archive is at ``location``, the segment follows the shard's boundary, and the record
-        at its last position has this time. Another archiver or a restore may have come in between.
+        Do nothing unless the archive is at ``location``, the segment follows the shard's boundary, and the record at
+        its last position has the time ``last_time_us``. Another archiver or a restore may have changed these meanwhile.
         """
         ...
 
@@ -125,37 +129,40 @@ class ArchiveIndex(Protocol):
         entries: Sequence[StreamEntry],
         streams: Sequence[str] | None,
     ) -> None:
-        """Lists a new version of a segment in its place, or none, in one transaction.
+        """Replace a segment in the index by a new version, or remove it if ``new`` is ``None``, in one transaction.
 
-        ``entries`` are those of the new version. ``streams`` are those of the old one; if they are not known, the whole
-        index is searched. Does nothing unless the archive is at ``location`` and ``old`` is listed.
+        ``entries`` belong to the new version. ``streams`` are the streams in the old version; if that is ``None``, the
+        whole index is searched. Do nothing unless the archive is at ``location`` and the index lists ``old``.
         """
         ...
 
     async def identity(self) -> tuple[str, str]:
-        """The journal's place, which a restore keeps, and what tells it from a clone in such a place elsewhere."""
+        """Return the journal's place, which a restore keeps, and its instance, which differs in a clone. See
+        ``sharing``.
+        """
         ...
 
     async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
-        """Examines the next ``limit`` rows, and deletes those that are archived and need not stay.
+        """Examine the next ``limit`` record rows, and delete the archived ones that the database need not keep.
 
-        ``after`` is 0 at first. Returns its next value and the number of deleted rows, or ``None`` at the end. Each
-        engine takes the rows in the order that is cheapest for it.
+        ``after`` is 0 in the first call. Return its next value and the number of deleted rows, or ``None`` at the end.
+        Each engine takes the rows in the order that is cheapest for it.
         """
         ...
 
     async def compact(self) -> None:
-        """Returns the space of deleted records to the file system. Appends wait meanwhile."""
+        """Give the space of deleted records back to the file system. Appends wait meanwhile."""
         ...
 
     async def table_sizes(self) -> list[TableSize]: ...
 
 
 def without_mark(rows: list[Any]) -> tuple[list[Any], bool]:
-    """Splits off the row of nulls by which a look-up of keys reports that the journal has an archive.
+    """Return the real rows of a key look-up, and whether the journal has an archive.
 
-    A missing key leaves no gap to notice. The mark comes with the same statement, so that a journal without an archive
-    needs no second read, and a running node cannot miss the moment at which archiving begins.
+    The look-up's statement adds a row of nulls, the mark, if the journal has an archive. Unlike a missing event, a
+    missing key leaves no hole that a reader could notice. Because the mark comes from the same statement, a journal
+    without an archive needs no second read, and a running node cannot miss the start of archiving.
     """
     records = [row for row in rows if row[0] is not None]
     return records, len(records) < len(rows)

@@ -1,4 +1,4 @@
-"""Loads archived records within limits of their own: so many reads at once, a bounded queue, and a bounded cache.
+"""Loads blocks and segments from the archive, with a limit on concurrent reads, a bounded queue and a bounded cache.
 
 Decoding runs on the event loop, one block per turn, so commands run in between.
 """
@@ -9,9 +9,8 @@ import asyncio
 import os
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Generator
-from contextlib import asynccontextmanager, contextmanager
-from contextvars import ContextVar
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from operator import attrgetter
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -20,18 +19,10 @@ from actorkit.errors import ConfigurationError, JournalError, JournalUnavailable
 from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 from actorkit.journal.archive.index import Block, Segment
 from actorkit.journal.archive.segments import blocks_in, decode_block
-from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = [
-    "LOCATION_VARIABLE",
-    "Loader",
-    "NeedsArchive",
-    "Substitute",
-    "archive_is_skipped",
-    "database_only",
-    "recent_events_only",
-]
+__all__ = ["LOCATION_VARIABLE", "Loader", "Substitute"]
 
 LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 """The environment variable that makes one process read the archive from another location."""
@@ -39,42 +30,12 @@ LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 _OBJECT_BYTES: Final = 350
 """The memory of a decoded record beyond its encoded size."""
 _SUBSTITUTE: Final = -1
-"""Stands for the start of a block in the cache's key."""
+"""The block offset in the cache key of a ``Substitute``. No real block has this offset."""
 _position: Final = attrgetter("position")
-_database_only: Final = ContextVar("actorkit.database_only", default=False)
-_skipped: Final = ContextVar("actorkit.archive_skipped", default=False)
-
-
-class NeedsArchive(Exception):
-    """A read within ``database_only`` needs archived records."""
 
 
 class Substitute(list[Recorded]):
-    """All records of another version of a missing segment, by position. It may lack records that the journal has."""
-
-
-@contextmanager
-def database_only() -> Generator[None]:
-    """Makes reads of a stream raise ``NeedsArchive`` instead of waiting for the archive."""
-    token = _database_only.set(True)
-    try:
-        yield
-    finally:
-        _database_only.reset(token)
-
-
-@contextmanager
-def recent_events_only() -> Generator[None]:
-    """Makes reads of a stream leave out what is only in the archive, for callers that look for the last minutes."""
-    token = _skipped.set(True)
-    try:
-        yield
-    finally:
-        _skipped.reset(token)
-
-
-def archive_is_skipped() -> bool:
-    return _skipped.get()
+    """The records of another version of a missing segment, by position. It may lack records that this journal needs."""
 
 
 class _Cached(NamedTuple):
@@ -82,13 +43,14 @@ class _Cached(NamedTuple):
     size_bytes: int
     after: int = 0
     until: int = 0
-    """For a segment: ``records`` are all that it has between these positions. 0 for a block."""
+    """``records`` are all of a segment's records after position ``after`` up to this one. It is 0 for a single block.
+    """
     next_index: int = 0
-    """For a segment: where the next read will probably begin."""
+    """The index in ``records`` at which the next read of this segment will probably begin."""
 
 
 class Loader:
-    """The archive reads of one open store."""
+    """Loads and caches archived records for one open store."""
 
     def __init__(self, settings: ArchiveSettings, shards: int) -> None:
         self._settings = settings
@@ -102,7 +64,7 @@ class Loader:
         self._cache_bytes = 0
 
     def files(self, location: str) -> ArchiveFiles:
-        """The files that this process reads, given the location that the journal stores."""
+        """Return the files at the journal's stored ``location``, or at ``ACTORKIT_ARCHIVE`` if that is set."""
         location = os.environ.get(LOCATION_VARIABLE) or location
         if self._files is None or self._files[0] != location:
             try:
@@ -118,14 +80,12 @@ class Loader:
         self._cache.clear()
 
     async def block(self, block: Block) -> list[Recorded]:
-        """The records of a block, by stream and position, or a ``Substitute``."""
-        if _database_only.get():
-            raise NeedsArchive
+        """Return a block's records by stream and position, or a ``Substitute`` if its segment is missing."""
         if (substitute := self._cached_substitute(block.name)) is not None:
             return substitute
         key = block.name, block.start
         if key not in self._cache:
-            async with self._turn():
+            async with self._read_slot():
                 if key not in self._cache:
                     files = self.files(block.location)
                     try:
@@ -141,13 +101,13 @@ class Loader:
         return self._cache[key].records
 
     async def log(self, location: str, segment: Segment, after: int, until: int) -> list[Recorded]:
-        """The segment's records after one position up to another, ascending, or a ``Substitute``."""
+        """Return a segment's records after ``after`` up to ``until``, or a ``Substitute`` if it is missing."""
         if (substitute := self._cached_substitute(segment.name)) is not None:
             return substitute
         key, after, until = (segment.name, 0), max(after, segment.first - 1), min(until, segment.last)
         cached = self._cache.get(key)
         if cached is None or after < cached.after or until > cached.until:
-            async with self._turn():
+            async with self._read_slot():
                 files = self.files(location)
                 try:
                     data = await files.read_whole(segment.name, segment.size_bytes)
@@ -160,7 +120,7 @@ class Loader:
         return cached.records[start:end]
 
     def outlived(self, location: str, name: str) -> JournalError:
-        """The error for a substitute that lacks records. The next read looks for the segment itself again."""
+        """Return the error for a substitute that lacks needed records. The next read tries the segment itself again."""
         self._put((name, _SUBSTITUTE), None)
         self.failures += 1
         return self.files(location).outlived(name)
@@ -176,7 +136,7 @@ class Loader:
         return substitute
 
     @asynccontextmanager
-    async def _turn(self) -> AsyncGenerator[None]:
+    async def _read_slot(self) -> AsyncGenerator[None]:
         if self._reads >= self._settings.reads_max + self._settings.waiting_max:
             raise JournalUnavailable(
                 f"{self._settings.waiting_max} reads are waiting for the archive. Retry later, or raise "
@@ -193,16 +153,16 @@ class Loader:
             self._reads -= 1
 
     def _keep(self, key: tuple[str, int], cached: _Cached) -> None:
-        """Caches an entry, and makes room by cutting down or dropping the least recently used ones.
+        """Cache an entry, and make room by trimming or dropping the least recently used entries.
 
-        An ordered projection reads a little of every shard in turn. Whole segments of all shards would not fit, and
-        each read would load one again. So an old segment is first cut down to a shard's share of the cache.
+        An ordered projection reads a little of every shard in turn. Whole segments of all shards would exceed the
+        cache, and each read would load one again. So an old segment is first trimmed to one shard's share of the cache.
         """
         self._put(key, cached)
         while self._cache_bytes > self._settings.cache_max_bytes:
             whole = (name for name, each in self._cache.items() if each.until and each.size_bytes > self._share_bytes)
             name = next(whole, None) or next(iter(self._cache))
-            self._put(name, self._cut(self._cache[name]))
+            self._put(name, self._trimmed(self._cache[name]))
 
     def _put(self, key: tuple[str, int], cached: _Cached | None) -> None:
         if (old := self._cache.pop(key, None)) is not None:
@@ -211,7 +171,7 @@ class Loader:
             self._cache[key] = cached
             self._cache_bytes += cached.size_bytes
 
-    def _cut(self, cached: _Cached) -> _Cached | None:
+    def _trimmed(self, cached: _Cached) -> _Cached | None:
         if not cached.until or cached.size_bytes <= self._share_bytes:
             return None
         count = len(cached.records) * self._share_bytes // cached.size_bytes
@@ -223,7 +183,7 @@ class Loader:
 
 
 async def _decode(data: bytes) -> tuple[list[Recorded], int]:
-    """The records of a segment by position, and their memory."""
+    """Return the records of a segment by position, and their estimated size in memory."""
     records, size_bytes = list[Recorded](), 0
     for block in blocks_in(data):
         some, some_bytes = decode_block(block)

@@ -33,7 +33,7 @@ class Bucket(NamedTuple):
 
 
 def parse_location(location: str | os.PathLike[str]) -> Path | Bucket:
-    """Parses a location; ``str`` of the result is its normal form.
+    """Parse a location. ``str`` of the result is its canonical spelling.
 
     Raises ``ConfigurationError``, which never repeats the text, because a malformed URL may contain a secret.
     """
@@ -49,7 +49,7 @@ def parse_location(location: str | os.PathLike[str]) -> Path | Bucket:
 
 
 def is_endpoint(text: str) -> bool:
-    """True for an HTTP or HTTPS URL with a host, a valid port if any, and no credentials or query."""
+    """Return True for an HTTP or HTTPS URL with a host, a valid port if any, and no credentials or query."""
     try:
         return bool(_ENDPOINT.fullmatch(text) and (parts := urlsplit(text)).hostname and parts.port != 0)
     except ValueError:

@@ -61,11 +61,13 @@ _UNANSWERED: Final = {
     "ConnectionRefused": "the server refused the connection. Check the endpoint, and that the server runs.",
     "TimedOut": "the server did not answer in time. Check the network, or raise ArchiveSettings.timeout_s.",
 }
-"""Failures without a status, by what obstore's message contains. It has one exception class for all of them."""
+"""The explanations of failures without an HTTP status, by a substring of obstore's message. They share one exception
+class.
+"""
 
 
 class S3Storage:
-    """Implements the storage of ``ArchiveFiles``."""
+    """Reads and writes the files of an archive in an S3 bucket, for ``ArchiveFiles``."""
 
     def __init__(self, bucket: Bucket, timeout_s: float) -> None:
         self._bucket = bucket.name
@@ -115,11 +117,11 @@ class S3Storage:
             await obstore.delete_async(self._store, name)
 
     def close(self) -> None:
-        """obstore closes its connections when the store is dropped."""
+        """Do nothing, because obstore closes its connections when its store is garbage-collected."""
 
     @contextmanager
     def _translated(self) -> Generator[None]:
-        """Keeps none of an error's text, because S3 repeats the key id and the session token in some answers."""
+        """Translate obstore's errors without their text, which may repeat the key id and the session token."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - the class of a panic in obstore cannot be imported
@@ -127,7 +129,7 @@ class S3Storage:
 
 
 def _config(bucket: Bucket) -> dict[str, str | bool]:
-    """The options for obstore. The URL beats the environment."""
+    """Return the options for obstore. Parameters of the URL override environment variables."""
     given = {name: value for name in ("endpoint", "region") if (value := getattr(bucket, name))}
     found = {name: value for name in _VARIABLES if name not in given and (value := _variable(name))} | given
     # Some servers lack the request that deletes several files.
@@ -143,7 +145,7 @@ def _config(bucket: Bucket) -> dict[str, str | bool]:
 
 
 def _variable(option: str) -> str:
-    """The option's value in the environment, without the line end that a secret file or a CRLF file leaves."""
+    """Return an option's value from the environment, without the newline that a secret file may leave."""
     for name in _VARIABLES[option]:
         if value := os.environ.get(name, "").strip():
             if option == "endpoint" and not is_endpoint(value):
@@ -156,7 +158,7 @@ def _variable(option: str) -> str:
 
 
 def _translate(error: Exception, bucket: str) -> OSError:
-    """``FileNotFoundError`` only if an S3 server says that the bucket lacks the file."""
+    """Translate an error of obstore. The result is ``FileNotFoundError`` only if S3 says that the file is missing."""
     text = str(error)
     status, code = ("".join(pattern.findall(text)[:1]) for pattern in (_STATUS, _CODE))
     answered = f"the server answered {status} {code}".strip()

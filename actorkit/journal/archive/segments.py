@@ -19,9 +19,10 @@ from zlib import crc32
 
 import msgspec
 
+from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError, JournalCorrupt
 from actorkit.journal.archive.index import Segment, StreamEntry
-from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import Recorded
 
 __all__ = [
     "SegmentName",
@@ -43,7 +44,7 @@ _BLOCK_BYTES: Final = 64 << 10
 """A block is closed at this size, before compression. Recovering one entity decodes a whole block per segment."""
 _LENGTH_BYTES: Final = 4
 _FIXED_BYTES: Final = 64
-"""Roughly what the numbers of a record take in a database."""
+"""The approximate size of a record's integer columns in a database."""
 _NAME: Final = re.compile(r"((\d{5})/(\d{13})-(\d{13})-[0-9a-f]{32})(-[0-9a-f]+-[0-9a-f]{32})?")
 
 _decode_columns: Final = msgspec.msgpack.Decoder(
@@ -65,10 +66,10 @@ _decode_columns: Final = msgspec.msgpack.Decoder(
 
 
 class SegmentName(NamedTuple):
-    """What the name of a segment says."""
+    """The parts of a segment's file name."""
 
     original: str
-    """The name of its first version."""
+    """The file name of the segment's first version."""
     shard: int
     first: int
     last: int
@@ -80,7 +81,7 @@ class SegmentName(NamedTuple):
 
     @classmethod
     def of(cls, name: str) -> SegmentName:
-        """Parses a name from the index."""
+        """Parse a name from the index. Raises ``JournalCorrupt`` if it is not the name of a segment."""
         if (parsed := cls.parse(name)) is None:
             raise JournalCorrupt(f"The archive's index lists {name!r}, which is not the name of a segment.")
         return parsed
@@ -100,25 +101,26 @@ decode_summary: Final = msgspec.msgpack.Decoder(dict[str, TypeTotals]).decode
 
 
 def check_installed() -> None:
-    """Raises ``ConfigurationError`` without the ``archive`` extra."""
+    """Raise ``ConfigurationError`` if the ``archive`` extra is not installed."""
     try:
         import zstandard  # noqa: F401  # pyright: ignore[reportUnusedImport]
     except ModuleNotFoundError as error:
-        raise ConfigurationError("The archive needs the package zstandard: pip install 'actorkit[archive]'") from error
+        raise ConfigurationError(missing_package("The archive", "zstandard", extra="archive")) from error
 
 
 def fingerprint(key: str) -> bytes:
+    """Return the four-byte hash under which the index lists an idempotency key."""
     return crc32(key.encode(errors="surrogatepass")).to_bytes(4)
 
 
 def record_bytes(record: Recorded) -> int:
-    """The approximate size of a record, uncompressed and without indexes."""
+    """Return the approximate size of a record, uncompressed and without indexes."""
     optional = len(record.key or "") + len(record.outcome or b"")
     return _FIXED_BYTES + len(record.type) + len(record.payload) + len(record.metadata) + optional
 
 
 def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, list[StreamEntry], bytes]:
-    """Encodes consecutive records of one shard. Returns the rows for the index and the file's content."""
+    """Encode consecutive records of one shard. Return the rows for the index, and the file's content."""
     import zstandard
 
     compress = zstandard.ZstdCompressor(level=3, write_checksum=True).compress
@@ -145,7 +147,7 @@ def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, li
 
 
 def encode_version(old: Segment, records: Sequence[Recorded], nonce: str) -> tuple[Segment, list[StreamEntry], bytes]:
-    """Encodes what is left of a segment, which may be nothing. The nonce keeps its name from ever being used again."""
+    """Encode the remaining records of a segment, if any, as a new version. The nonce makes the new name unique."""
     empty = old._replace(size_bytes=len(MAGIC), summary=msgspec.msgpack.encode({})), list[StreamEntry](), MAGIC
     new, entries, data = encode_segment(old.first, records) if records else empty
     name = f"{SegmentName.of(old.name).original}-{nonce}-{_digest(data)}"
@@ -153,7 +155,7 @@ def encode_version(old: Segment, records: Sequence[Recorded], nonce: str) -> tup
 
 
 def _count(totals: TypeTotals, records: Sequence[Recorded]) -> int:
-    """Adds the records of one stream to the totals, and returns their size."""
+    """Add the records of one stream to the totals, and return their size."""
     size_bytes = sum(map(record_bytes, records))
     events = [record for record in records if record.sequence]
     totals.records += len(records)
@@ -178,12 +180,12 @@ def _digest(data: bytes | bytearray) -> str:
 
 
 def has_name(data: bytes, name: str) -> bool:
-    """True if this is the content that the segment was named after."""
+    """Return True if the hash of ``data`` is the hash in the segment's name."""
     return name.endswith(f"-{_digest(data)}")
 
 
 def blocks_in(data: bytes) -> Iterator[bytes]:
-    """Yields the blocks of a segment whose hash has been checked."""
+    """Yield the compressed blocks of a segment. The caller must have checked the segment's hash."""
     start = len(MAGIC)
     while start < len(data):
         size_bytes = int.from_bytes(data[start : start + _LENGTH_BYTES])
@@ -192,14 +194,14 @@ def blocks_in(data: bytes) -> Iterator[bytes]:
 
 
 def decode_segment(data: bytes) -> list[Recorded]:
-    """Returns the records of a segment whose hash has been checked, by position."""
+    """Return the records of a segment, by position. The caller must have checked the segment's hash."""
     return sorted(
         (record for block in blocks_in(data) for record in decode_block(block)[0]), key=attrgetter("position")
     )
 
 
 def decode_block(block: bytes) -> tuple[list[Recorded], int]:
-    """Returns the records of a block whose checksum has been checked, and their encoded size."""
+    """Return the records of a block, and their encoded size. The caller must have checked the block's checksum."""
     import zstandard
 
     encoded = zstandard.ZstdDecompressor().decompress(block)

@@ -1,9 +1,12 @@
-"""Finds out whether another journal uses the same archive, such as a test system that was restored from a backup.
+"""Detects whether another journal uses the same archive, such as a test system that was restored from a backup.
 
-Such a journal may need records that this one has removed, so nothing may be deleted. Each journal that archives leaves
-a mark in the archive, named after its place and its instance. A mark of another place counts until an operator deletes
-it. Another instance in the same place is either this journal before a restore or fail-over, or a clone on another
-machine. Only the clone goes on renewing its mark.
+Such a journal may need records that this journal has removed, so the cleanup must delete nothing. Each journal that
+archives therefore writes a **mark** file into the archive. The mark is named after the journal's **place**, such as the
+path of its file, and its **instance**, which changes with a restore or a fail-over.
+
+A mark of another place counts as another journal until an operator deletes it. A mark of another instance in the same
+place comes either from this journal before a restore or fail-over, or from a clone on another machine. Only a clone
+keeps renewing its mark.
 """
 
 from __future__ import annotations
@@ -19,23 +22,23 @@ from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 __all__ = ["SILENCE_S", "Mark", "Sharing"]
 
 SILENCE_S: Final = 30 * 86_400
-"""Another instance in the same place has ended if it has not renewed its mark for this long."""
+"""The time after which another instance in the same place counts as ended, if it has not renewed its mark."""
 
 _FOLDER: Final = "notes/journals"
 _TIMES: Final = re.compile(rb"([0-9a-f]+) ([0-9a-f]+)")
 
 
 class Sharing(NamedTuple):
-    """What the other marks in an archive say."""
+    """The evidence that other journals use the same archive."""
 
     others: list[str]
-    """The marks of other journals."""
+    """The file names of the marks of other journals."""
     is_unsure: bool
-    """True if an instance has fallen silent too recently to know that it has ended."""
+    """True if another instance in this place renewed its mark less than ``SILENCE_S`` ago, so it may still exist."""
 
 
 class Mark:
-    """One journal's mark. The file holds the times at which it was first and last written."""
+    """The file by which a journal shows that it uses an archive. It holds the times of its first and last write."""
 
     def __init__(self, files: ArchiveFiles, place: str, instance: str, now_s: int) -> None:
         self._files = files
@@ -45,7 +48,7 @@ class Mark:
         self._name = self._place + _digest(instance)
 
     async def renew(self) -> Sharing:
-        """Writes the mark, keeping its first time, and reads the other marks. Deletes those of ended instances."""
+        """Write this journal's mark, examine the other marks, and delete the marks of instances that have ended."""
         # Without the permission to list, S3 reports a missing file as denied. The mark is written all the same.
         with suppress(SegmentMissing, JournalUnavailable):
             self._first_s = min(self._now_s, (await self._times(self._name))[0])

@@ -1,7 +1,24 @@
-"""The SQLite store. Start with ``store``.
+"""The SQLite store. Start with ``store``, which opens the journal and builds its parts on one ``database``.
 
-The SQL of each table has its own module (``events``, ``outbox``, ``runs``, ``snapshots``, ``members``, ``forms``),
-named as in ``actorkit.journal.postgres``. ``migrations`` defines the tables, and ``upgrade`` migrates older files.
+Each part is one class beside its SQL, in a file that has the same name in ``actorkit.journal.postgres``:
+
+- ``log`` reads records, ``links`` indexes them by their cause, and ``append`` stores a batch.
+- ``outbox`` reads messages, reminders and dead letters. ``outbox_changes`` applies a batch to them.
+- ``runs``, ``snapshots``, ``members``, ``leases`` and ``schemas`` serve the tables of these subjects.
+- ``removal``, ``gap_pages`` and ``removed_ids`` serve deletion and retention. ``archive`` is the archive's index.
+- ``browsing`` has the operator's searches, and ``rows`` serves ``actorkit journal copy``.
+
+These modules write to the file safely:
+
+- ``writer`` is the thread that runs transactions on a ``connection``, under the fair file ``lock``.
+- ``checkpoint`` empties the write-ahead log, ``errors`` translates failures, and ``statements`` batches rows.
+- ``process`` starts a child process for appends under load. It runs ``process_main``, and exchanges ``frames``.
+- ``member_files`` shows which members have died.
+
+These modules manage the file as a whole:
+
+- ``migrations`` defines the tables, ``setup`` creates and checks them, and ``upgrade`` migrates an older file.
+- ``backup`` backs up and restores a journal, and ``files`` replaces a file atomically.
 """
 
 from actorkit.journal.sqlite.store import SqliteJournal

@@ -1,10 +1,12 @@
-"""Appending a batch to SQLite: what is accepted, under which numbers, in which few statements.
+"""Appends a batch to SQLite: checks each append, assigns positions, and inserts the rows with few statements.
 
-Everything is decided inside the transaction that stores it: the shards' epochs and heads are read there, so a newer
-epoch fences, and positions are given in commit order. What the file says of shards is remembered between transactions,
-as long as nobody has written to the file but this appender: SQLite tells inside the transaction whether another
-connection has, and ``total_changes`` whether this one did on behalf of others. The streams' numbers are remembered as
-long as nobody else has appended to their shard: its epoch and head must be what this writer left there.
+Every check runs inside the transaction that stores the batch. The shards' epochs and heads are read there, so a newer
+epoch fences an old owner, and positions are assigned in commit order.
+
+Two caches save reads between transactions. A shard's epoch and head stay valid while only this appender has written to
+the file. ``PRAGMA data_version`` reveals a write by another connection, and ``total_changes`` reveals another kind of
+write on this connection. A stream's id and sequence stay valid while its shard has the epoch and head that this
+appender left.
 """
 
 from __future__ import annotations
@@ -14,12 +16,10 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Any
 
-import structlog
-
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.checks import leaves_record, note_run, refusals
 from actorkit.journal.positions import POSITION_BITS
-from actorkit.journal.protocols import (
+from actorkit.journal.records import (
     ANY,
     Append,
     Appended,
@@ -34,14 +34,15 @@ from actorkit.journal.protocols import (
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.links import index_newest
-from actorkit.journal.sqlite.outbox import Owed
-from actorkit.journal.sqlite.removal import store_origins
+from actorkit.journal.sqlite.outbox_changes import OutboxChanges
+from actorkit.journal.sqlite.removal import store_stream_starts
 from actorkit.journal.sqlite.runs import store_runs
 from actorkit.journal.sqlite.statements import insert_many
+from actorkit.logs import get_logger
 
 __all__ = ["SqliteAppender"]
 
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 _RECORD = "record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)"
 _RECORD_COLUMNS = 11
@@ -54,7 +55,7 @@ _LOAD_STREAMS = f"""SELECT name, id, coalesce((SELECT max(sequence) FROM record 
 
 
 class SqliteAppender:
-    """Stores batches; used in the writer's thread, inside its transactions."""
+    """Stores batches of appends. Its methods run inside a transaction of the writer thread or the append process."""
 
     def __init__(self, *, shards: int, settings: SqliteSettings) -> None:
         self._shard_count = shards
@@ -64,25 +65,26 @@ class SqliteAppender:
         self._states = 0
         self._seen = (-1, -1)
         self._fresh: set[int] = set()
-        """The shards that were read since somebody else last wrote to the file."""
+        """The shards that were read after the last write to the file by anything but this appender."""
         self.pages = 0
         """A generous estimate of the pages that the last batch has written."""
 
     def forget(self) -> None:
-        """Drops all that is remembered: a transaction has not committed."""
+        """Clear the caches. Call this when a transaction was rolled back."""
         self._shards.clear()
         self._streams.clear()
         self._fresh.clear()
 
     def append(self, db: sqlite3.Connection, batch: Sequence[Append]) -> list[AppendResult]:
-        """Stores what is acceptable of the batch; one result for each append, valid once committed."""
+        """Store the appends that pass all checks. Return one result for each append, valid after the commit."""
         self.pages = 8
         for attempt in (self._append, self._append_checked):
             try:
                 return attempt(db, batch)
             except (UnicodeEncodeError, OverflowError, sqlite3.IntegrityError):
-                # One append cannot be stored. Which one costs a look at each, so that is done only now. The
-                # transaction begins again: a savepoint would copy every page that it changes, each time, for this case.
+                # One append cannot be stored. Finding it needs a check of every append, so that happens only after this
+                # failure. The transaction begins again, because a savepoint would make every batch copy each page that
+                # it changes.
                 self.forget()
                 if db.in_transaction:
                     db.execute("ROLLBACK")
@@ -90,11 +92,11 @@ class SqliteAppender:
         return [self._append_alone(db, append) for append in batch]
 
     def _append_checked(self, db: sqlite3.Connection, batch: Sequence[Append]) -> list[AppendResult]:
-        """Refuses what cannot be represented."""
+        """Append the batch, but first reject each append that has invalid text or a number beyond 64 bits."""
         return self._append(db, batch, strict=True)
 
     def _append_alone(self, db: sqlite3.Connection, append: Append) -> AppendResult:
-        """Stores one append unless what is stored already contradicts it, and leaves the others of its batch alone."""
+        """Store one append in a savepoint, so that a violated constraint does not affect the rest of its batch."""
         db.execute("SAVEPOINT alone")
         try:
             (result,) = self._append(db, (append,), strict=True, or_roll_back=False)
@@ -112,24 +114,24 @@ class SqliteAppender:
     def _append(
         self, db: sqlite3.Connection, batch: Sequence[Append], *, strict: bool = False, or_roll_back: bool = True
     ) -> list[AppendResult]:
-        refused = refusals(
+        rejected = refusals(
             batch, shards=self._shard_count, payload_max_bytes=self._settings.payload_max_bytes, strict=strict
         )
-        rest = [append for n, append in enumerate(batch) if n not in refused] if refused else batch
-        owing = [a for a in rest if a.sends or a.reminders or a.lanes or a.settles or a.run or a.origin]
+        rest = [append for n, append in enumerate(batch) if n not in rejected] if rejected else batch
+        beyond_log = [a for a in rest if a.sends or a.reminders or a.lanes or a.settles or a.run or a.origin]
         self._load_shards(db, {append.shard for append in rest})
         self._load_streams(db, rest)
-        owed = Owed(db, owing) if owing else None
+        outbox = OutboxChanges(db, beyond_log) if beyond_log else None
         results: list[AppendResult] = []
         rows: list[Any] = []
         created: list[KnownStream] = []
         changed: dict[int, int] = {}
-        forms: set[EventForm] = set()
+        schemas: set[EventForm] = set()
         runs: dict[str, Row] = {}
-        origins: list[Append] = []
+        starts: list[Append] = []
         for n, append in enumerate(batch):
-            if n in refused:
-                results.append(Refused(refused[n]))
+            if n in rejected:
+                results.append(Refused(rejected[n]))
                 continue
             shard = self._shards[append.shard]
             if append.epoch != shard.epoch or shard.epoch == 0:
@@ -140,15 +142,15 @@ class SqliteAppender:
                 results.append(Conflict(stream.sequence))
                 continue
             first_in_lanes = False
-            if owed is not None:
-                if not owed.settle(append):
+            if outbox is not None:
+                if not outbox.acknowledge(append):
                     results.append(Gone())
                     continue
                 records = len(append.events) or int(leaves_record(append))
-                first_in_lanes = owed.owe(append, shard.head + records)
+                first_in_lanes = outbox.add(append, shard.head + records)
                 note_run(runs, append)
                 if append.origin is not None:
-                    origins.append(append)
+                    starts.append(append)
                 if not records:
                     results.append(Appended(shard.head))
                     continue
@@ -158,7 +160,7 @@ class SqliteAppender:
             _add_rows(rows, append, stream, shard)
             changed[append.shard] = shard.head
             if append.forms:
-                forms.update(append.forms)
+                schemas.update(append.forms)
             results.append(Appended(shard.head, first_in_lanes))
         if changed:
             names = [value for stream in created for value in (stream.id, stream.name)]
@@ -167,13 +169,13 @@ class SqliteAppender:
             if index_newest(db, rows[8::_RECORD_COLUMNS]):
                 self.pages += len(batch)
             db.execute(_STORE_HEADS, (json.dumps(changed),))
-        if forms:
-            db.executemany("INSERT OR IGNORE INTO form VALUES (?, ?, ?, ?, ?)", sorted(forms))
-        if owed is not None:
-            self.pages += owed.store(or_roll_back=or_roll_back)
-        if origins:
-            store_origins(db, origins)
-            self.pages += 8 * len(origins)
+        if schemas:
+            db.executemany("INSERT OR IGNORE INTO form VALUES (?, ?, ?, ?, ?)", sorted(schemas))
+        if outbox is not None:
+            self.pages += outbox.store(or_roll_back=or_roll_back)
+        if starts:
+            store_stream_starts(db, starts)
+            self.pages += 8 * len(starts)
         if runs:
             store_runs(db, runs.values())
             self.pages += 4 * len(runs)
@@ -183,7 +185,7 @@ class SqliteAppender:
         return results
 
     def _load_shards(self, db: sqlite3.Connection, shards: set[int]) -> None:
-        """Reads the shards as they are in this transaction, in one step, unless they must be as they are remembered."""
+        """Read the epochs and heads of the shards in one statement, unless the cached values are still valid."""
         seen = (db.execute("PRAGMA data_version").fetchone()[0], db.total_changes)
         if seen != self._seen:
             self._fresh.clear()
@@ -199,7 +201,7 @@ class SqliteAppender:
             self._fresh.add(number)
 
     def _load_streams(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
-        """Looks up the streams that are not remembered, or whose shard somebody else has changed since."""
+        """Look up the streams that are not cached, or whose shard another writer has changed."""
         streams = self._streams
         shards = self._shards
         missing: dict[str, int] = {}
@@ -210,7 +212,8 @@ class SqliteAppender:
                 if append.expected != ANY or leaves_record(append):
                     missing[append.stream] = state
                 elif stream is None:
-                    # Nobody asks for its number or sequence, and no shard is in state 0.
+                    # This append needs neither the stream's id nor its sequence. No shard is in state 0, so the next
+                    # append that needs them looks them up.
                     streams[append.stream] = KnownStream(append.stream, 0, 0, 0)
         names = list(missing)
         for start in range(0, len(names), _NAMES_AT_ONCE):
@@ -228,8 +231,7 @@ class SqliteAppender:
 
 
 def _pages(rows: list[Any]) -> int:
-    """Estimates the pages written: leaves of the indexes by stream and by key, and the records themselves. Column by
-    column, since that is quick."""
+    """Estimate the pages that these record rows change, in the table and in its indexes by stream and by key."""
     records = len(rows) // _RECORD_COLUMNS
     streams, payloads, metadata, keys, outcomes = (rows[n::_RECORD_COLUMNS] for n in (1, 5, 8, 9, 10))
     size_bytes = sum(map(len, payloads)) + sum(map(len, metadata)) + sum(len(outcome or b"") for outcome in outcomes)
@@ -237,7 +239,7 @@ def _pages(rows: list[Any]) -> int:
 
 
 def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: KnownShard) -> None:
-    """Adds the append's rows, and advances stream and shard. The last row carries key and outcome."""
+    """Add the append's rows to ``rows``, and advance the stream and the shard. The last row has the key and outcome."""
     log = (append.shard << POSITION_BITS) + shard.head + 1
     id, epoch, time_us, metadata = stream.id, append.epoch, append.time_us, append.metadata
     events = append.events

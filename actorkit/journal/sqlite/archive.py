@@ -5,28 +5,20 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from itertools import starmap
-from typing import Any, Final
+from typing import Final
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
-from actorkit.journal.listing import DELETED_TYPE
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.protocols import Recorded
-from actorkit.journal.sqlite import events
+from actorkit.journal.records import DELETED_TYPE, Recorded
+from actorkit.journal.sqlite.database import SqliteDatabase
+from actorkit.journal.sqlite.log import MARK, SqliteLog
 from actorkit.journal.sqlite.statements import look_up
-from actorkit.journal.sqlite.writer import SqliteWriter
 
-__all__ = ["COUNT_KEYS", "FIND_KEY", "FIND_KEYS", "RECENT_KEYS", "SqliteArchiveIndex"]
+__all__ = ["SqliteArchiveIndex"]
 
-_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
-_NULLS: Final = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
-FIND_KEY: Final = f"SELECT * FROM ({events.FIND_KEY}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
-FIND_KEYS: Final = f"{events.FIND_KEYS} UNION ALL SELECT NULL {_MARK}"
-RECENT_KEYS: Final = f"SELECT * FROM ({events.RECENT_KEYS}) UNION ALL SELECT {_NULLS} {_MARK}"  # noqa: S608
-COUNT_KEYS: Final = f"{events.COUNT_KEYS} UNION ALL SELECT NULL {_MARK}"
-"""The look-ups of keys, each with the mark that ``without_mark`` splits off."""
 
 _STREAM: Final = "(SELECT id FROM stream WHERE name = ?1)"
 _BLOCKS: Final = f"""
@@ -51,8 +43,10 @@ _NEXT_ROWS: Final = f"""
             ORDER BY log DESC LIMIT 1)) FROM shard)
     SELECT max(row) FROM (
         SELECT row FROM record WHERE row > ? AND row <= (SELECT row FROM archived_end) ORDER BY row LIMIT ?)"""  # noqa: S608
-"""Takes the rows in the table's order. One shard's rows are spread over all pages, so deleting shard by shard would
-write a page for every row."""
+"""Finds the end of the next rows to purge, in the table's own order.
+
+One shard's rows are spread over all pages, so deleting shard by shard would write a page for every row.
+"""
 _PURGE: Final = f"""
     DELETE FROM record WHERE row > ? AND row <= ?
         AND log & {POSITION_MASK} <= (SELECT max(last) FROM segment WHERE shard = log >> {POSITION_BITS})
@@ -69,63 +63,60 @@ _TABLE_SIZES: Final = """
 
 
 class SqliteArchiveIndex:
-    """An ``ArchiveIndex`` on a store's reader and writer."""
+    """The ``ArchiveIndex`` of a SQLite store."""
 
-    def __init__(
-        self, read: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]], writer: Callable[[], SqliteWriter]
-    ) -> None:
-        self._read = read
-        self._writer = writer
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
 
     async def is_used(self) -> bool:
-        return bool(await self._read(f"SELECT 1 {_MARK}", ()))
+        return bool(await self._database.read(f"SELECT 1 {MARK}", ()))
 
     async def location(self) -> str | None:
-        location: str | None = (await self._read("SELECT max(location) FROM archive", ()))[0][0]
+        location: str | None = (await self._database.read("SELECT max(location) FROM archive", ()))[0][0]
         return location
 
     async def set_location(self, location: str, *, replace: bool) -> None:
         statement = "INSERT OR REPLACE INTO archive SELECT 1, ? WHERE ? OR NOT EXISTS (SELECT 1 FROM segment)"
-        await self._writer().run(lambda db: db.execute(statement, (location, replace)).rowcount)
+        await self._database.write(lambda db: db.execute(statement, (location, replace)).rowcount)
 
     async def boundaries(self) -> dict[int, int]:
         statement = "SELECT shard, (SELECT max(last) FROM segment WHERE segment.shard = shard.shard) FROM shard"
-        return {shard: last for shard, last in await self._read(statement, ()) if last}
+        return {shard: last for shard, last in await self._database.read(statement, ()) if last}
 
     async def segments(self, shard: int, *, after: int, limit: int) -> list[Segment]:
         statement = """SELECT shard, first, last, name, size_bytes, summary FROM segment
             WHERE shard = ? AND last > ? ORDER BY last LIMIT ?"""
-        return list(starmap(Segment, await self._read(statement, (shard, after, limit))))
+        return list(starmap(Segment, await self._database.read(statement, (shard, after, limit))))
 
     async def blocks(self, stream: str, *, after_sequence: int, after_segment: int, limit: int) -> list[Block]:
         statement = f"{_BLOCKS} AND last_sequence > ?2 AND segment > ?3 ORDER BY segment LIMIT ?4"
-        return list(starmap(Block, await self._read(statement, (stream, after_sequence, after_segment, limit))))
+        return list(
+            starmap(Block, await self._database.read(statement, (stream, after_sequence, after_segment, limit)))
+        )
 
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
         statement = f"{_BLOCKS} AND keyed_us >= ?2 AND segment > ?3 AND instr(keys, ?4) ORDER BY segment DESC"
-        return list(starmap(Block, await self._read(statement, (stream, since_us, after, fingerprint))))
+        return list(starmap(Block, await self._database.read(statement, (stream, since_us, after, fingerprint))))
 
     async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         for first, statement, parameters in look_up(_FINGERPRINTS, asked):
-            found += [(first + n, keys) for n, keys in await self._read(statement, tuple(parameters))]
+            found += [(first + n, keys) for n, keys in await self._database.read(statement, tuple(parameters))]
         return found
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= ?2"  # noqa: S608
-        return [log & POSITION_MASK for (log,) in await self._read(statement, (stream, since_us))]
+        return [log & POSITION_MASK for (log,) in await self._database.read(statement, (stream, since_us))]
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
-        start = shard << POSITION_BITS
-        rows = await self._read(events.READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
-        return list(starmap(Recorded, rows))
+        return await SqliteLog(self._database).read_log(shard, after=after, limit=limit)
 
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
         def add(db: sqlite3.Connection) -> None:
             if db.execute(_MAY_ADD, (*segment[:3], last_time_us, location)).fetchone()[0]:
                 _list(db, segment, entries)
 
-        await self._writer().run(add, pages=lambda: 8 + len(entries))
+        await self._database.write(add, pages=lambda: 8 + len(entries))
 
     async def replace(
         self,
@@ -144,10 +135,10 @@ class SqliteArchiveIndex:
             if new is not None:
                 _list(db, new, entries)
 
-        await self._writer().run(replace, pages=lambda: 8 + len(streams or entries))
+        await self._database.write(replace, pages=lambda: 8 + len(streams or entries))
 
     async def identity(self) -> tuple[str, str]:
-        ((file,),) = await self._read("SELECT file FROM pragma_database_list WHERE name = 'main'", ())
+        ((file,),) = await self._database.read("SELECT file FROM pragma_database_list WHERE name = 'main'", ())
         try:
             return file, str((await asyncio.to_thread(os.stat, file)).st_ino)
         except OSError as error:
@@ -158,21 +149,21 @@ class SqliteArchiveIndex:
             until: int | None = db.execute(_NEXT_ROWS, (after, limit)).fetchone()[0]
             return None if until is None else (until, db.execute(_PURGE, (after, until)).rowcount)
 
-        return await self._writer().run(purge, pages=lambda: 8 + limit)
+        return await self._database.write(purge, pages=lambda: 8 + limit)
 
     async def compact(self) -> None:
-        await self._writer().vacuum()
+        await self._database.require_writer().vacuum()
 
     async def table_sizes(self) -> list[TableSize]:
         size_bytes, free_bytes = (
-            await self._read(
+            await self._database.read(
                 "SELECT page_count * page_size, freelist_count * page_size "
                 "FROM pragma_page_count, pragma_page_size, pragma_freelist_count",
                 (),
             )
         )[0]
         try:
-            sizes = list(starmap(TableSize, await self._read(_TABLE_SIZES, ())))
+            sizes = list(starmap(TableSize, await self._database.read(_TABLE_SIZES, ())))
         except JournalUnavailable:
             # Some builds of SQLite lack dbstat.
             sizes = []

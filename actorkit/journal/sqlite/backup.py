@@ -1,7 +1,7 @@
-"""Backups of a journal in SQLite: one file with all that there was at one moment, made while nodes run.
+"""Backs up a SQLite journal while nodes run, and restores a backup. A backup is one consistent file.
 
-To copy the file itself is no backup, since its newest part is in the log file beside it; and a file that is put back
-beside a log file that was left there would be changed by that.
+A plain copy of the database file is not a backup, because the newest commits are in the write-ahead log (WAL). A plain
+copy back is not a restore either, because SQLite would apply a leftover WAL to the restored file.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from pathlib import Path
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing, sync
-from actorkit.journal.sqlite.members import has_members
-from actorkit.journal.sqlite.schema import check_schema, connect_read_only, stored_schema
+from actorkit.journal.sqlite.member_files import has_members
+from actorkit.journal.sqlite.setup import check_schema, connect_read_only, stored_schema
 from actorkit.journal.sqlite.upgrade import is_open_elsewhere, outdated_schema
 
 __all__ = ["archive_location", "back_up", "damage_in", "restore"]
@@ -32,11 +32,11 @@ _BESIDE = ("", "-wal", "-shm")
 
 
 def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], None]) -> None:
-    """Writes a backup to a file that does not exist yet, and syncs it. Nodes may run, and are not held up.
+    """Write a backup to a new file, and sync it. Running nodes are not delayed.
 
     An older journal is not migrated, so the release that wrote it can open the backup.
 
-    Raises ``ConfigurationError`` where there is a file already, ``JournalUnavailable`` where it cannot be written.
+    Raises ``ConfigurationError`` if the file already exists, and ``JournalUnavailable`` if it cannot be written.
     """
     schema = _check_journal(journal)
     if backup.exists():
@@ -55,17 +55,17 @@ def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], Non
 
 def _write_backup(journal: Path, backup: Path, schema: int) -> None:
     with closing(sqlite3.connect(journal, isolation_level=None)) as db:
-        # In one transaction: as of one moment, while others go on writing.
+        # VACUUM INTO reads one snapshot, while other connections keep writing.
         db.execute("VACUUM INTO ?", (str(backup),))
     with closing(sqlite3.connect(backup, isolation_level=None)) as db:
-        # Those who use the journal do not use the backup.
+        # The journal's members and leases do not apply to the backup.
         if schema > 1:
             db.execute("DELETE FROM member")
         db.execute("UPDATE lease SET owner = ''")
 
 
 def restore(journal: Path, backup: Path) -> Path | None:
-    """Puts a backup in the journal's place, and returns the new name of the former journal, if there was one.
+    """Replace the journal with a backup. Return the new path of the former journal, if there was one.
 
     An older backup is migrated when it is next opened. Raises ``ConfigurationError`` if nodes use the journal, or if
     the file is not a backup that this version can open.
@@ -76,9 +76,9 @@ def restore(journal: Path, backup: Path) -> Path | None:
     former = None
     with replacing(journal, like=journal if journal.exists() else backup) as part:
         with closing(connect_read_only(backup)) as source, closing(sqlite3.connect(part, isolation_level=None)) as db:
-            # Rather than the file: if it is a journal that was in use, its newest part is in the log file beside it.
+            # Copy through SQLite, because a source that was in use has its newest commits in its WAL.
             source.backup(db)
-            # What was answered since is gone, and whoever has read it is to notice.
+            # Later commits are discarded. A new generation lets readers that have seen them notice the restore.
             generation, epoch = _successors(journal)
             db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (generation,))
             # The epoch is all that tells the two histories apart once retention has removed their records.
@@ -89,7 +89,7 @@ def restore(journal: Path, backup: Path) -> Path | None:
             name = f"{journal.name}.before-{time.strftime('%Y%m%d-%H%M%S')}"
             names = (journal.with_name(f"{name}.{n}" if n > 1 else name) for n in count(1))
             former = next(each for each in names if not each.exists())
-            # The log file first: without it the journal would lack its newest part, and with it the backup gets that.
+            # Move the WAL first. The former journal needs it, and SQLite must not apply it to the restored file.
             for beside in reversed(_BESIDE):
                 if (file := journal.with_name(journal.name + beside)).exists():
                     file.rename(former.with_name(former.name + beside))
@@ -99,18 +99,18 @@ def restore(journal: Path, backup: Path) -> Path | None:
 
 
 def _successors(journal: Path) -> tuple[int, int]:
-    """A generation and an epoch above those of the history that a restore discards."""
+    """Return a generation and an epoch that are higher than any in the journal that a restore replaces."""
     generation, epoch = int(time.time()), time.time_ns() // 1000
     # A missing or damaged journal is the usual reason for a restore. The clock must do then.
     with suppress(sqlite3.Error, TypeError), closing(_connect_untouched(journal)) as db:
         generation = max(generation, _generation(db) + 1)
-        # The step covers the epochs that only the log file has.
+        # The step covers the epochs that are only in the WAL.
         epoch = max(epoch, db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + _EPOCH_STEP)
     return generation, epoch
 
 
 def _connect_untouched(file: Path) -> sqlite3.Connection:
-    """Reads a file that nobody writes. It ignores the log file, and creates no file beside it."""
+    """Connect to a file that has no writers. The connection ignores the WAL, and creates no other file."""
     return sqlite3.connect(f"{file.resolve().as_uri()}?immutable=1&mode=ro", uri=True)
 
 
@@ -120,7 +120,7 @@ def _generation(db: sqlite3.Connection) -> int:
 
 
 def archive_location(file: Path) -> str | None:
-    """The location of the archive that a backup refers to, if it has one."""
+    """Return the location of the archive that a backup refers to, or ``None``."""
     with closing(_connect_untouched(file)) as db:
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'segment'").fetchone() is None:
             return None
@@ -129,7 +129,7 @@ def archive_location(file: Path) -> str | None:
 
 
 def damage_in(file: Path) -> list[str]:
-    """The first faults that SQLite finds in the pages and indexes. Raises ``JournalUnavailable`` if it is locked."""
+    """Return the first faults from SQLite's integrity check. Raises ``JournalUnavailable`` if the file is locked."""
     try:
         with closing(connect_read_only(file)) as db:
             found = [row[0] for row in db.execute(f"PRAGMA integrity_check({_DAMAGE_MAX})")]
@@ -145,9 +145,9 @@ def _check_not_busy(file: Path, error: sqlite3.Error) -> None:
 
 
 def _has_older_nodes(journal: Path) -> bool:
-    """True if an outdated journal is in use. Nodes of schema 1 have no member files to tell by."""
+    """Return True if a journal with an old schema is in use. Nodes of schema 1 have no member files that show this."""
     try:
-        # Without the shared-memory file nobody has the journal open, and looking would create that file.
+        # Without the shared-memory file, no process has the journal open, and connecting would create that file.
         if not journal.with_name(f"{journal.name}-shm").exists():
             return False
         return outdated_schema(journal, 0) is not None and is_open_elsewhere(journal)
@@ -157,7 +157,7 @@ def _has_older_nodes(journal: Path) -> bool:
 
 
 def _check_journal(file: Path) -> int:
-    """Returns the schema. Raises ``ConfigurationError`` for a file that is no journal, a damaged or a newer one."""
+    """Return the file's schema number. Raises ``ConfigurationError`` unless it is an intact, supported journal."""
     if not file.is_file():
         raise ConfigurationError(f"There is no file {file}. Check the path.")
     try:

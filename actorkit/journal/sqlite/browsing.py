@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 from heapq import nlargest
 from itertools import starmap
-from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from actorkit.journal.browsing import Backlog, PendingRow, RunSearch, StreamRow
 from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import Recorded, RunEntry
+from actorkit.journal.records import Backlog, PendingRow, Recorded, RunEntry, RunSearch, StreamRow
+from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.errors import read_error
-from actorkit.journal.sqlite.events import IS_DELETED
 from actorkit.journal.sqlite.links import READ_LINKED
-from actorkit.journal.sqlite.schema import connect_read_only
+from actorkit.journal.sqlite.log import IS_DELETED
+from actorkit.journal.sqlite.setup import connect_read_only
 
 __all__ = ["SqliteBrowser"]
 
@@ -28,7 +27,8 @@ _COUNT_STREAMS: Final = f"""
     SELECT (SELECT count(*) FROM stream WHERE name >= ?1 AND name < ?2) - (
         SELECT count(*) FROM (SELECT DISTINCT stream AS name FROM origin WHERE stream >= ?1 AND stream < ?2)
         CROSS JOIN stream USING (name) WHERE {IS_DELETED})"""  # noqa: S608
-"""Only a stream with an origin can be deleted, so the others are counted in the index alone."""
+"""Counts the live streams of a type. Only a stream with a row in ``origin`` can be deleted, so only those are examined.
+"""
 _FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
         SELECT id, name FROM stream WHERE name > ?1 AND name < ?2
@@ -64,12 +64,13 @@ _RUN: Final = "SELECT stream, phase, step, tries, why, begun_us, changed_us FROM
 
 
 class SqliteBrowser:
-    """The ``Browser`` of a SQLite journal that this process has open."""
+    """The ``Browser`` of a SQLite store.
 
-    def __init__(self, file: Path, seek: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]]) -> None:
-        """``seek`` reads on the store's own connection. It is for the many short index reads of a lineage."""
-        self._file = file
-        self._seek = seek
+    ``outgoing`` and ``linked`` use the store's read connection, because tracing a lineage makes many short reads.
+    """
+
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
 
     async def count_streams(self) -> dict[str, int]:
         def count(db: sqlite3.Connection) -> dict[str, int]:
@@ -95,11 +96,11 @@ class SqliteBrowser:
         return list(map(_pending, (await self._read(read))[:limit]))
 
     async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
-        rows = [row for statement in _PENDING[:2] for row in await self._seek(statement, (stream, limit))]
+        rows = [row for statement in _PENDING[:2] for row in await self._database.read(statement, (stream, limit))]
         return list(map(_pending, rows[:limit]))
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        return list(starmap(Recorded, await self._seek(READ_LINKED, (link, since_us, limit))))
+        return list(starmap(Recorded, await self._database.read(READ_LINKED, (link, since_us, limit))))
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         return list(map(_pending, await self._rows(_FAILING, (limit,))))
@@ -115,7 +116,7 @@ class SqliteBrowser:
             newest: list[tuple[int, str]] = []
             for key in _steps(db):
                 if search.includes(*key):
-                    # Once the page is full, only newer runs can get onto it.
+                    # Once ``limit`` runs are found, only newer runs can replace them.
                     since_us = newest[-1][0] if len(newest) == limit else search.since_us
                     asked = *key, since_us, *search.before, _id_offset(key[0]), search.id_contains.encode(), limit
                     newest = nlargest(limit, [*newest, *db.execute(_NEWEST_RUNS, asked)])
@@ -128,18 +129,18 @@ class SqliteBrowser:
 
     async def _read(self, work: Callable[[sqlite3.Connection], T]) -> T:
         def in_one_transaction() -> T:
-            with closing(connect_read_only(self._file)) as db:
+            with closing(connect_read_only(self._database.file)) as db:
                 db.execute("BEGIN")
                 return work(db)
 
         try:
             return await asyncio.to_thread(in_one_transaction)
         except sqlite3.Error as error:
-            raise read_error(error, str(self._file)) from error
+            raise read_error(error, str(self._database.file)) from error
 
 
 def _steps(db: sqlite3.Connection) -> list[tuple[str, str, str]]:
-    """Each combination of workflow, phase and step that has runs, with one index seek for each."""
+    """Return each combination of workflow, phase and step that has runs, with one index seek for each."""
     found = [("", "", "")]
     while row := db.execute(_NEXT_STEP, found[-1]).fetchone():
         found.append(row)
@@ -147,7 +148,7 @@ def _steps(db: sqlite3.Connection) -> list[tuple[str, str, str]]:
 
 
 def _id_offset(type: str) -> int:
-    """Where the id begins in the bytes of a stream's name, from 1."""
+    """Return the byte offset of the id in the stream names of an entity type, counted from 1 as in SQL."""
     return len(type.encode()) + 2
 
 

@@ -1,7 +1,7 @@
-"""Moving what is committed from the log file (WAL) to the database file.
+"""Checkpoints, which move committed pages from SQLite's write-ahead log (WAL) into the database file.
 
-SQLite tells the log file's length only in answer to a checkpoint, so the pages written in between are estimated, rather
-too high than too low. All of this runs in the writer's thread and under the lock between processes.
+SQLite reports the WAL's length only as the result of a checkpoint, so writers estimate the pages that they write, and
+err on the high side. All methods run under the file lock.
 """
 
 from __future__ import annotations
@@ -9,19 +9,18 @@ from __future__ import annotations
 import os
 import sqlite3
 
-import structlog
-
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite.schema import touch
+from actorkit.journal.sqlite.setup import touch
+from actorkit.logs import get_logger
 
 __all__ = ["Checkpointer"]
 
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 
 class Checkpointer:
-    """Decides when to checkpoint, and does it."""
+    """Decides when a connection checkpoints, and runs the checkpoint."""
 
     def __init__(self, file: str, settings: SqliteSettings) -> None:
         self._file = file
@@ -29,20 +28,20 @@ class Checkpointer:
         self._pages = 0
 
     def wrote(self, pages: int) -> None:
-        """Counts what a transaction has written."""
+        """Add the pages that a transaction has written to the count since the last checkpoint."""
         self._pages += pages
 
-    def settle(self, db: sqlite3.Connection) -> None:
-        """Makes what the file says the truth, before anything is answered from it.
+    def recover(self, db: sqlite3.Connection) -> None:
+        """Make every visible commit durable. Call this after opening the file, before any read is answered.
 
-        A process may have died after a commit whose sync failed. Its frames are in the log file as the kernel shows it,
-        so that recovery takes them for committed, although they may not be on disk. A truncating checkpoint writes and
-        syncs their content again, into the database file; after it, what is read is on disk.
+        A process may have died after a commit whose sync failed. The commit's frames are in the kernel's cache of the
+        WAL, so SQLite treats them as committed, although they may not be on disk. A truncating checkpoint writes them
+        into the database file and syncs it.
 
-        A reader of another process may keep the log file from being cut. A FULL checkpoint then still moves and syncs
-        all frames, and one more commit lands where any leftovers behind the last good frame begin: frames are chained
-        by checksums, so that nothing behind it can ever count as committed again. If a reader holds on to an old
-        snapshot for the whole busy timeout, not even that is possible, and the file is not opened.
+        A reader in another process may prevent the truncation. A FULL checkpoint then still moves and syncs all frames,
+        and one more commit overwrites the start of any leftovers after the last valid frame. Frames are chained by
+        checksums, so those leftovers can never become valid again. If a reader keeps an old snapshot for the whole busy
+        timeout, even the FULL checkpoint fails, and this method raises ``JournalUnavailable``.
         """
         busy, _, _ = _checkpoint(db, "TRUNCATE")
         if not busy:
@@ -58,7 +57,9 @@ class Checkpointer:
         db.execute("COMMIT")
 
     def due(self, db: sqlite3.Connection) -> None:
-        """Checkpoints if enough was written since the last time."""
+        """Checkpoint if enough pages were written since the last time. Truncate the WAL if it exceeds
+        ``wal_max_bytes``.
+        """
         if self._pages < self._settings.checkpoint_pages:
             return
         self._pages = 0
@@ -74,7 +75,7 @@ class Checkpointer:
             _log.warning("journal.wal_not_cut", file=self._file, bytes=self._wal_bytes(), why="a reader holds it open")
 
     def passive(self, db: sqlite3.Connection) -> None:
-        """Moves what can be moved without waiting for anybody."""
+        """Checkpoint as many frames as possible without waiting for readers or writers."""
         _checkpoint(db, "PASSIVE")
 
     def _wal_bytes(self) -> int:
@@ -85,7 +86,6 @@ class Checkpointer:
 
 
 def _checkpoint(db: sqlite3.Connection, mode: str) -> tuple[int, int, int]:
-    """Checkpoints. Returns if somebody was in the way (1 or 0), the frames that the log file has, and those that are
-    moved."""
+    """Checkpoint. Return 1 if that was blocked (otherwise 0), the frames in the WAL, and the frames that were moved."""
     busy, frames, moved = db.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
     return busy, frames, moved

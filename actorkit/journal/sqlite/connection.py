@@ -1,6 +1,6 @@
-"""The connection that writes to a SQLite file: one transaction at a time, and what its failures mean.
+"""The connection that writes to a SQLite file. It runs one transaction at a time, and remembers failed commits.
 
-Used by one thread, while it has the lock (``lock``).
+Only one thread uses the connection, and only while that thread holds the file lock (see ``lock``).
 """
 
 from __future__ import annotations
@@ -8,65 +8,67 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
-
-import structlog
 
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.checkpoint import Checkpointer
 from actorkit.journal.sqlite.errors import is_fatal, write_error
-from actorkit.journal.sqlite.schema import connect, prepare, touch
+from actorkit.journal.sqlite.setup import connect, prepare, touch
+from actorkit.logs import get_logger
 
-__all__ = ["WriterConnection"]
+__all__ = ["WriterConnection", "inode_of"]
 
 T = TypeVar("T")
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 
 class WriterConnection:
-    """A connection with what is known about its last commits.
+    """The write connection, and the state of its last commits.
 
-    ``unsettled`` is set by a commit that failed and cleared by the next one that succeeded: in between, what is absent
-    from the file may still come back. ``failed`` is set for good by a failed sync, and by an error that nobody has
-    foreseen: nothing is written after that.
+    ``in_doubt`` is set when a commit fails, and cleared when a later commit succeeds. In between, the failed commit may
+    be invisible now and still appear after a crash. ``failed`` is set permanently by a failed sync or an unexpected
+    error. Nothing is written after that.
     """
 
     def __init__(self, file: str, settings: SqliteSettings) -> None:
-        self.unsettled = False
+        self.in_doubt = False
         self.failed: JournalFailed | None = None
         self.checkpointer = Checkpointer(file, settings)
         self._file = file
         self._settings = settings
         self._db: sqlite3.Connection | None = None
-        self._weigh: Callable[[], int] | None = None
+        self._pages_written: Callable[[], int] | None = None
         self._forget: list[Callable[[], None]] = []
         self._files: dict[str, tuple[int, int] | None] = {}
-        """The files that are written, by their names; ``None``: there was none yet."""
+        """The device and inode of the database file and its WAL, by path. ``None`` if the file did not exist yet."""
 
     @property
     def is_open(self) -> bool:
         return self._db is not None
 
     def on_rollback(self, forget: Callable[[], None]) -> None:
-        """Registers what drops remembered values when a transaction has not committed."""
+        """Register a callback that clears a cache after each transaction that is rolled back."""
         self._forget.append(forget)
 
     def crashed(self, error: BaseException) -> None:
-        """Ends all writing: it is unknown if locks are held, and what a checkpoint has done."""
+        """Stop all writing after an unexpected error, because the state of the locks and of a checkpoint is unknown."""
         self.failed = JournalFailed(f"The writer of {self._file} has failed with {error!r}. This process must exit.")
         self.failed.__cause__ = error
         _log.critical("journal.writer_failed", file=self._file, error=repr(error), exc_info=error)
 
     def failed_elsewhere(self, error: AppendUncertain | JournalFailed) -> None:
-        """Notes a failed commit of another connection of this process: what that says of the file holds here as
-        well."""
-        self.unsettled = True
+        """Record a commit that failed in the append process. The same file is then in doubt for this connection."""
+        self.in_doubt = True
         if isinstance(error, JournalFailed):
             self.failed = error
 
-    def open(self, shards: int | None, *, settle: bool = True) -> tuple[int, int, bytes]:
-        """Returns what ``prepare`` does. ``settle``: what a crash may have left is settled first."""
+    def open(self, shards: int | None, *, recover: bool = True) -> tuple[int, int, bytes]:
+        """Open the file, and return its number of shards, its generation and its secret.
+
+        With ``recover``, first sync any commits that a crashed process has left in the WAL.
+        """
         try:
             db = connect(
                 self._file, busy_timeout_s=self._settings.busy_timeout_s, cache_max_kib=self._settings.cache_max_kib
@@ -75,8 +77,8 @@ class WriterConnection:
             raise write_error(error, self._file, written=False) from error
         try:
             found = prepare(db, self._file, shards)
-            if settle:
-                self.checkpointer.settle(db)
+            if recover:
+                self.checkpointer.recover(db)
         except sqlite3.Error as error:
             db.close()
             raise self._failure(write_error(error, self._file, written=False)) from error
@@ -88,7 +90,7 @@ class WriterConnection:
         return found
 
     def close(self) -> None:
-        """Closes the connection. The caller holds the lock, since the last one to close makes a checkpoint."""
+        """Close the connection. The caller must hold the file lock, because closing may checkpoint."""
         db, self._db = self._db, None
         if db is None:
             return
@@ -99,11 +101,11 @@ class WriterConnection:
         except sqlite3.Error as error:
             raise self._failure(write_error(error, self._file, written=False)) from error
 
-    def transaction(self, body: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> T:
-        """Runs ``body`` in one transaction; its result is durable when this returns.
+    def transaction(self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> T:
+        """Run ``work`` in one transaction, and return its result once the commit is durable.
 
-        ``pages`` says about how many pages it has written. Raises ``JournalUnavailable`` if surely nothing was stored,
-        ``AppendUncertain`` if that is not known, ``JournalFailed`` if the process must end.
+        ``pages`` estimates the pages that ``work`` has written. Raises ``JournalUnavailable`` if nothing was stored,
+        ``AppendUncertain`` if that is unknown, and ``JournalFailed`` if the process must exit.
         """
         if self.failed is not None:
             raise self.failed.with_traceback(None)
@@ -116,8 +118,8 @@ class WriterConnection:
             self._check_files()
             before = db.total_changes
             written = True
-            result = body(db)
-            if self.unsettled:
+            result = work(db)
+            if self.in_doubt:
                 touch(db)
             written = db.total_changes != before
             committing = True
@@ -126,16 +128,16 @@ class WriterConnection:
             self._roll_back(db, written)
             raise self._failure(write_error(error, self._file, written=written)) from error
         except BaseException:
-            # Raised by the body itself, before the commit: nothing of it is stored. Or there was no memory to commit.
+            # Either ``work`` raised, and nothing is stored, or the commit itself raised, for example ``MemoryError``.
             self._roll_back(db, written=committing and written)
             raise
         if written:
-            self.unsettled = False
-            self._weigh = pages
+            self.in_doubt = False
+            self._pages_written = pages
         return result
 
     def vacuum(self) -> None:
-        """Rewrites the file without its free pages, in one transaction."""
+        """Rewrite the file without its free pages, in one transaction."""
         db = self._db
         if db is None:
             raise JournalUnavailable(f"The journal {self._file} is not open.")
@@ -151,9 +153,11 @@ class WriterConnection:
             raise self._failure(write_error(error, self._file, written=False)) from error
 
     def _check_files(self) -> None:
-        """Raises ``JournalFailed`` where the file, or its log, has been deleted or replaced: what is written goes into
-        what nobody will ever open again."""
-        found = {name: _identity(name) for name in (self._file, f"{self._file}-wal")}
+        """Raise ``JournalFailed`` if the database file or its WAL has been deleted or replaced.
+
+        Writes would otherwise go to an unlinked file, and be lost when the process exits.
+        """
+        found = {name: inode_of(name) for name in (self._file, f"{self._file}-wal")}
         for name, known in self._files.items():
             if known is not None and found[name] != known:
                 self.failed = JournalFailed(
@@ -164,7 +168,7 @@ class WriterConnection:
         self._files = found
 
     def _roll_back(self, db: sqlite3.Connection, written: bool) -> None:
-        self.unsettled = self.unsettled or written
+        self.in_doubt = self.in_doubt or written
         for forget in self._forget:
             forget()
         if not db.in_transaction:
@@ -183,22 +187,23 @@ class WriterConnection:
         return error
 
     def checkpoint(self) -> None:
-        """Checkpoints if it is time to; called after a transaction was answered, before the lock is released."""
-        db, weigh = self._db, self._weigh
-        if db is None or weigh is None or self.failed is not None:
+        """Checkpoint if one is due. Call this after a transaction's result is sent, and before the lock is freed."""
+        db, pages = self._db, self._pages_written
+        if db is None or pages is None or self.failed is not None:
             return
-        self._weigh = None
-        self.checkpointer.wrote(weigh())
+        self._pages_written = None
+        self.checkpointer.wrote(pages())
         try:
             self.checkpointer.due(db)
         except sqlite3.Error as error:
-            # What is committed stays in the log file, so only a failed sync of the database file is fatal.
+            # The commits are still in the WAL, so only a failed sync of the database file is fatal.
             if is_fatal(error):
                 self._failure(write_error(error, self._file, written=True))
             _log.warning("journal.checkpoint_failed", file=self._file, error=str(error))
 
 
-def _identity(file: str) -> tuple[int, int] | None:
+def inode_of(file: str | Path) -> tuple[int, int] | None:
+    """Return the device and inode of a file, or ``None`` if it does not exist."""
     try:
         status = os.stat(file)
     except FileNotFoundError:

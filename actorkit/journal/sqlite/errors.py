@@ -1,9 +1,9 @@
-"""The meaning of SQLite's errors for what was asked.
+"""Translates SQLite's errors into the journal's errors, which say whether a write was stored.
 
-The question is always: is it stored? Before anything was written the answer is no. After a commit that failed nobody
-knows: such a commit was seen absent in the same file, and present again after a kill. After a sync that failed not even
-a later success means anything, because the kernel then counts the lost pages as written (Rebello et al., "Can
-applications recover from fsync failures?", 2020): the process must end.
+If the error comes before anything was written, nothing is stored. After a failed commit the outcome is unknown: such a
+commit can be invisible at first, and appear after the process is killed. After a failed sync, even a later successful
+sync proves nothing, because the kernel counts the lost pages as written (Rebello et al., "Can applications recover from
+fsync failures?", 2020). The process must then exit.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ def _name(error: BaseException) -> str:
 
 
 def is_busy(error: BaseException) -> bool:
-    """True if somebody else holds a lock on the file."""
+    """Return True if the error means that another connection holds a lock on the file."""
     return _name(error).startswith(("SQLITE_BUSY", "SQLITE_LOCKED"))
 
 
 def is_fatal(error: BaseException) -> bool:
-    """True if nothing that the file says can be trusted from now on."""
+    """Return True if the error means that the file's content on disk cannot be trusted."""
     name = _name(error)
     return name in _FATAL or name.startswith("SQLITE_CORRUPT")
 
 
 def no_lock(file: str, within_s: float) -> str:
-    """Returns the text of the error for a lock that another process has held for too long."""
+    """Return the error message for a file lock that another process has held for too long."""
     return (
         f"The lock of {file} was not free within {within_s:g} s, so nothing was stored. Another process holds the lock "
         "file. If it is suspended, resume or kill it. Then retry."
@@ -51,7 +51,7 @@ def no_lock(file: str, within_s: float) -> str:
 
 
 def write_error(error: sqlite3.Error, file: str, *, written: bool) -> JournalError:
-    """The error of a write; ``written`` says whether anything may have reached the disk by then."""
+    """Translate the error of a write. ``written`` is True if some of the write may have reached the disk."""
     text = f"{file}: {error} ({_name(error) or type(error).__name__})"
     translated: JournalError
     if is_fatal(error):
@@ -67,7 +67,7 @@ def write_error(error: sqlite3.Error, file: str, *, written: bool) -> JournalErr
 
 
 def read_error(error: sqlite3.Error, file: str) -> JournalError:
-    """The error of a read."""
+    """Translate the error of a read into ``JournalCorrupt`` or ``JournalUnavailable``."""
     text = f"{file}: {error} ({_name(error) or type(error).__name__})"
     translated: JournalError
     if _name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):

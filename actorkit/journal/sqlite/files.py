@@ -1,4 +1,4 @@
-"""Writing a file so that it appears complete and synced, or not at all."""
+"""Writes a file atomically: the file appears complete and synced, or not at all."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["replacing", "sync"]
 
 @contextmanager
 def replacing(file: Path, *, like: Path) -> Generator[Path]:
-    """Yields an empty file to write, which then replaces ``file``. It is no more readable than ``like``."""
+    """Yield the path of an empty file with the permissions of ``like``. It replaces ``file`` after the block."""
     part = file.with_name(f"{file.name}.part")
     # SQLite would apply a log that a killed attempt left behind to the new file.
     for suffix in ("", "-wal", "-shm", "-journal"):
@@ -29,7 +29,7 @@ def replacing(file: Path, *, like: Path) -> Generator[Path]:
 
 
 def sync(path: Path) -> None:
-    """Flushes a file or directory to disk."""
+    """Flush a file or directory to disk."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

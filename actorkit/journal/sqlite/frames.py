@@ -1,6 +1,7 @@
-"""The frames between a journal and its append process: batches one way, what became of them the other.
+"""The wire format between a journal and its append process. The journal sends batches, and the process sends receipts.
 
-A frame is its length in four bytes, big-endian, and a MessagePack value. Answers come in the order of the batches.
+A frame is its length in four bytes, big-endian, followed by a MessagePack value. Receipts come in the order of the
+batches.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable
-from actorkit.journal.protocols import Append, Appended, AppendResult, Conflict, Fenced, Gone, Refused
+from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Gone, Refused
 from actorkit.journal.settings import SqliteSettings
 
 __all__ = [
@@ -32,11 +33,14 @@ __all__ = [
 
 HEADER_BYTES: Final = 4
 ANSWER_MAX_BYTES: Final = 64 << 20
-"""No answer is longer. Text that somebody printed between the answers seems to be: its first letter stands for more."""
+"""The longest valid receipt. Stray text in the pipe is detected this way, because as a header it gives a larger length.
+"""
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """The first frame: which file, and how."""
+    """The first frame to the append process. It names the file to open, and has the settings and the parent's
+    ``FORMAT``.
+    """
 
     file: bytes
     """The path as the file system has it, which need not be UTF-8."""
@@ -45,31 +49,31 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The result of one batch; to ``Setup``: that the file is open, or why not. After a ``JournalFailed`` there comes
-    one more answer that says so, to whoever waits or to nobody, and nothing else.
+    """The append process's answer to one batch, or to ``Setup``.
+
+    After a ``JournalFailed``, the process sends one extra receipt with that error, and then exits.
     """
 
     results: list[Appended | tuple[int, int | str]] = []
-    """The result of each append; for one that is not stored, the kind of result and its detail."""
+    """The result of each append. Any result but ``Appended`` is a pair of its kind and its detail."""
     error: tuple[str, str] | None = None
-    """The error, if the batch as a whole has failed."""
+    """The class name and the message of the error, if the whole batch has failed."""
 
 
 FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Receipt, SqliteSettings)])
-"""The form of the frames. Where the program was replaced on disk while it runs, the append process is of the new
-one."""
+"""The field names of all frames. They differ between parent and child if actorkit was upgraded while the parent ran."""
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
 _ERRORS: dict[str, type[JournalError]] = {
     error.__name__: error
     for error in (AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable)
 }
-_UNFIT = (UnicodeEncodeError, OverflowError, TypeError, msgspec.ValidationError)
+_ENCODING_ERRORS = (UnicodeEncodeError, OverflowError, TypeError, msgspec.ValidationError)
 _decoder = msgspec.msgpack.Decoder(list[Append | str])
 
 
 def frame(value: object) -> bytes:
-    """Encodes one frame. Raises ``UnicodeEncodeError`` or ``OverflowError`` for what MessagePack cannot hold."""
+    """Encode one frame. Raises ``UnicodeEncodeError`` or ``OverflowError`` for a value that MessagePack cannot hold."""
     content = msgspec.msgpack.encode(value)
     return struct.pack(">I", len(content)) + content
 
@@ -81,15 +85,17 @@ def length_of(header: bytes | bytearray) -> int:
 
 
 def frame_batch(batch: Sequence[Append]) -> bytes:
-    """Frames a batch. An append that MessagePack cannot hold travels as the reason, so that all keep their order."""
+    """Encode a batch. An append that cannot be encoded is replaced by the reason, so the other appends keep their
+    places.
+    """
     try:
         return frame(batch)
-    except _UNFIT:
+    except _ENCODING_ERRORS:
         return frame([_as_read(append) for append in batch])
 
 
 def decode_batch(content: bytes) -> list[Append | str]:
-    """Reads a batch. An append with a value of another type than declared becomes the reason to refuse it."""
+    """Decode a batch. An append with a field of the wrong type is replaced by the reason for rejecting it."""
     try:
         return _decoder.decode(content)
     except msgspec.ValidationError:
@@ -100,12 +106,12 @@ def _as_read(append: Append | msgspec.Raw) -> Append | str:
     try:
         # A key may be of a subclass of str.
         return _decoder.decode(msgspec.msgpack.encode([append], enc_hook=str.__str__))[0]
-    except _UNFIT as error:
+    except _ENCODING_ERRORS as error:
         return f"it has text that is not UTF-8, a number beyond 64 bits, or a value of a wrong type: {error}"
 
 
 def receipt_of(results: Sequence[AppendResult]) -> Receipt:
-    """Returns the answer that is sent for the results of a batch."""
+    """Return the receipt for the results of a batch."""
     return Receipt([result if isinstance(result, Appended) else _described(result) for result in results])
 
 
@@ -124,7 +130,7 @@ def _described(result: Fenced | Conflict | Gone | Refused | JournalCorrupt) -> t
 
 
 def results_of(answer: Receipt) -> list[AppendResult]:
-    """The results of a batch. Raises the ``JournalError`` that it failed with."""
+    """Return the results in a receipt, or raise the ``JournalError`` with which the whole batch has failed."""
     error = error_of(answer)
     if error is not None:
         raise error
@@ -132,16 +138,16 @@ def results_of(answer: Receipt) -> list[AppendResult]:
 
 
 def error_of(answer: Receipt) -> JournalError | None:
-    """Returns the error of the batch as a whole, if it has failed."""
+    """Return the error with which the whole batch has failed, or ``None``."""
     if answer.error is None:
         return None
     name, text = answer.error
     return _ERRORS.get(name, AppendUncertain)(text)
 
 
-def _result(kind: int, what: int | str) -> AppendResult:
-    if isinstance(what, str):
-        return Refused(what) if kind == _REFUSED else JournalCorrupt(what)
+def _result(kind: int, detail: int | str) -> AppendResult:
+    if isinstance(detail, str):
+        return Refused(detail) if kind == _REFUSED else JournalCorrupt(detail)
     if kind == _GONE:
         return Gone()
-    return Fenced(what) if kind == _FENCED else Conflict(what)
+    return Fenced(detail) if kind == _FENCED else Conflict(detail)

@@ -1,15 +1,19 @@
-"""Packed gaps in SQLite. See ``actorkit.journal.packed_gaps``."""
+"""The tables of gaps in SQLite, one row for each gap or packed into pages. See ``actorkit.journal.packed_gaps``."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from itertools import starmap
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.packed_gaps import WINDOW, GapPage, GapRow, gaps_of_page, window_of
+from actorkit.journal.packed_gaps import WINDOW, gaps_of_page, window_of
+from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.sqlite.statements import look_up
-from actorkit.journal.sqlite.writer import SqliteWriter
+
+if TYPE_CHECKING:
+    # The append process imports this module, and needs none of the following.
+    from actorkit.journal.sqlite.database import SqliteDatabase
 
 __all__ = ["SqliteGapTables", "overlaps_page"]
 
@@ -21,25 +25,22 @@ _PAGES: Final = """
 
 
 class SqliteGapTables:
-    """The ``GapTables`` on a store's reader and writer."""
+    """The ``GapTables`` of a SQLite store."""
 
-    def __init__(
-        self, read: Callable[[str, tuple[Any, ...]], Awaitable[list[Any]]], writer: Callable[[], SqliteWriter]
-    ) -> None:
-        self._read = read
-        self._writer = writer
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
 
     async def packs_by_default(self) -> bool:
-        return bool(await self._read("SELECT 1 FROM meta WHERE name = 'packs_gaps'", ()))
+        return bool(await self._database.read("SELECT 1 FROM meta WHERE name = 'packs_gaps'", ()))
 
     async def rows(self, *, after: int, limit: int) -> list[GapRow]:
         statement = "SELECT last, first, epoch FROM gap WHERE last > ? ORDER BY last LIMIT ?"
-        return list(starmap(GapRow, await self._read(statement, (after, limit))))
+        return list(starmap(GapRow, await self._database.read(statement, (after, limit))))
 
     async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
         pages: list[GapPage] = []
         for _, statement, parameters in look_up(_PAGES, ranges):
-            pages += starmap(GapPage, await self._read(statement, (*parameters, limit)))
+            pages += starmap(GapPage, await self._database.read(statement, (*parameters, limit)))
         return pages
 
     async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
@@ -54,11 +55,11 @@ class SqliteGapTables:
             db.execute("INSERT INTO gap_page VALUES (?, ?, ?)", page)
             return True
 
-        return await self._writer().run(replace, pages=lambda: 8 + len(rows) // 50)
+        return await self._database.write(replace, pages=lambda: 8 + len(rows) // 50)
 
 
 def overlaps_page(db: sqlite3.Connection, first: int, last: int) -> bool:
-    """True if one of these positions lies in a packed gap."""
+    """Return True if any position from ``first`` to ``last`` lies in a packed gap."""
     return any(any(gaps_of_page(page, first - 1, last)) for page in _pages_in(db, window_of(first), last))
 
 

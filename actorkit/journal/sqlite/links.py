@@ -40,7 +40,7 @@ READ_LINKED: Final = f"""
 
 
 def index_newest(db: sqlite3.Connection, metadata: Sequence[bytes]) -> bool:
-    """Indexes the records that were just inserted, given the metadata of each. Returns False if none has an origin."""
+    """Index the records that were just inserted, given the metadata of each. Return False if none has an origin."""
     if max(metadata, default=b"") < _WITH_ORIGIN:
         return False
     db.execute(_INDEX, (len(metadata),))

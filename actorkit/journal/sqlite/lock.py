@@ -1,22 +1,21 @@
-"""A fair lock on one file between processes.
+"""A fair lock between the processes that write to one SQLite file.
 
-SQLite's own waiting polls with growing pauses, so that of two busy writers one starves. ``flock`` queues the waiters in
-the kernel, and the lock of a process that dies is free at once. Everything that writes, checkpoints included, happens
-under it: that also keeps clear of the corruption by concurrent checkpoints of SQLite before 3.51.3.
+SQLite waits for its own lock by polling with growing pauses, so one of two busy writers starves. ``flock`` queues the
+waiters in the kernel, and frees the lock of a dead process at once. Every write and every checkpoint happens under this
+lock. That also avoids the corruption that concurrent checkpoints cause in SQLite before 3.51.3.
 
-One lock alone is not fair: who releases it and wants it again at once overtakes a waiter that is only just waking up.
-So a process first takes its place in a queue of one (the gate) and keeps that place until it has the lock.
+One ``flock`` alone is not fair: a process that unlocks and locks again at once overtakes a waiter that is still waking
+up. So a process first locks a second file, the **turnstile**, and holds it until it has the lock. The turnstile's file
+name ends in ``-lock-gate``, and its timeout is ``SqliteSettings.gate_max_s``.
 
-A process that is stopped (``SIGSTOP``, a debugger, a frozen container) keeps what it has. What that means for the
-others differs:
+A suspended process (``SIGSTOP``, a debugger, a frozen container) keeps its locks. There are two cases:
 
-- *It is the next in line*, in the gate. That is a matter of fairness alone, since nothing is written before the lock
-  has been given, and a stopped process is given nothing. So the others wait for the gate for a limited time, and then
-  go around it until it is free again.
-- *It has the lock.* It may be in the middle of a transaction, and then has SQLite's write lock as well; or in a
-  checkpoint, during which SQLite lets others write, but before 3.51.3 a write that begins the log file anew at that
-  moment may corrupt the database. Nobody can tell from outside which it is. So the lock is never gone around: writes
-  end with an error that says so until that process goes on or is killed, which frees the lock at once.
+- *It holds the turnstile.* That affects only fairness, because the process writes nothing before it has the lock. So
+  the other processes wait for a limited time, and then bypass the turnstile until it is free again.
+- *It holds the lock.* It may be in a transaction, and hold SQLite's write lock too. Or it may be in a checkpoint,
+  during which SQLite lets others write; before 3.51.3, a write that restarts the WAL at that point can corrupt the
+  database. Other processes cannot tell these cases apart, so they never bypass the lock. Their writes fail with an
+  error until the suspended process is resumed or killed.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from pathlib import Path
 
 try:
     import fcntl
-except ImportError:  # pragma: no cover - Windows: SQLite's busy timeout has to do
+except ImportError:  # pragma: no cover - on Windows, only SQLite's own lock applies
     fcntl = None  # type: ignore[assignment]
 
 __all__ = ["FileLock", "close_file", "fcntl", "open_file"]
@@ -40,20 +39,20 @@ _descriptors: set[int] = set()
 
 
 def open_file(path: Path) -> int:
-    """Opens a file to be locked, creating it where it does not exist."""
+    """Open or create a lock file, and return its descriptor. A forked child closes the descriptor."""
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
     _descriptors.add(file)
     return file
 
 
 def close_file(file: int) -> None:
-    """Closes what ``open_file`` has opened, and lets go of its lock."""
+    """Close a descriptor from ``open_file``, which frees its lock."""
     _descriptors.discard(file)
     os.close(file)
 
 
 def _close_inherited() -> None:
-    """Closes the lock files in a forked child, which would otherwise hold the locks after its parent's death."""
+    """Close the lock files in a forked child, which would otherwise hold the locks after its parent's death."""
     for descriptor in _descriptors:
         with suppress(OSError):
             os.close(descriptor)
@@ -65,34 +64,33 @@ if fcntl is not None:
 
 
 _FAIRNESS_S = 0.001
-"""The time for which a process that goes around the gate first leaves the lock to others: without a gate it would
-overtake them."""
+"""The pause before a process bypasses the turnstile. Without it, the process would always overtake other waiters."""
 
 
 class _Ticket:
-    """A place in the gate that is waited for."""
+    """One request for the turnstile, shared by the requesting thread and the thread that waits in ``flock``."""
 
-    __slots__ = ("_claimed", "file", "given")
+    __slots__ = ("_claimed", "file", "granted")
 
     def __init__(self) -> None:
-        self.given = threading.Event()
+        self.granted = threading.Event()
         self.file = -1
         self._claimed = threading.Lock()
 
     def claim(self) -> bool:
-        """True once: either the place was given in time, or whoever waited has given up before."""
+        """Return True to the first caller only. This decides whether the request was granted or timed out."""
         return self._claimed.acquire(blocking=False)
 
 
-class _Gate:
-    """The queue of one. A wait for a lock has no limit of its own, so a thread waits for it, where one is needed."""
+class _Turnstile:
+    """Waits for the turnstile with a timeout. ``flock`` has no timeout, so a background thread calls it."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._wanted: queue.SimpleQueue[_Ticket | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._late: _Ticket | None = None
-        """A place that was given up, and for which the thread still waits."""
+        """A request that has timed out, and for which the background thread may still be waiting."""
 
     def close(self) -> None:
         if self._thread is not None:
@@ -101,50 +99,52 @@ class _Gate:
 
     @property
     def is_stuck(self) -> bool:
-        """True if whoever is in it has not moved for so long that it is gone around."""
-        return self._late is not None and not self._late.given.is_set()
+        """True if a wait for the turnstile has timed out, and the turnstile has not been free since."""
+        return self._late is not None and not self._late.granted.is_set()
 
     def wait(self, within_s: float) -> _Ticket | None:
-        """The place, to be given back; ``None`` where it is not to be had in time."""
+        """Wait for the turnstile. Return a ticket to pass to ``leave``, or ``None`` after ``within_s`` seconds."""
         if self._thread is None:
-            self._thread = threading.Thread(target=self._main, name=f"actorkit-gate {self._path.name}", daemon=True)
+            self._thread = threading.Thread(
+                target=self._main, name=f"actorkit-turnstile {self._path.name}", daemon=True
+            )
             self._thread.start()
-        place = _Ticket()
-        self._wanted.put(place)
+        ticket = _Ticket()
+        self._wanted.put(ticket)
         try:
-            if place.given.wait(within_s) or not place.claim():
-                place.given.wait()
-                return place
+            if ticket.granted.wait(within_s) or not ticket.claim():
+                ticket.granted.wait()
+                return ticket
         except BaseException:
-            if not place.claim():
-                place.given.wait()
-                self.leave(place)
+            if not ticket.claim():
+                ticket.granted.wait()
+                self.leave(ticket)
             raise
-        self._late = place
+        self._late = ticket
         return None
 
-    def leave(self, place: _Ticket) -> None:
-        """Gives a place back. May be called again, also where a signal's handler has raised in the middle of it."""
-        if place.file >= 0:
-            _let_go(place.file)
-            file, place.file = place.file, -1
+    def leave(self, ticket: _Ticket) -> None:
+        """Unlock the turnstile. It is safe to call this again, also after a signal handler has interrupted it."""
+        if ticket.file >= 0:
+            _unlock(ticket.file)
+            file, ticket.file = ticket.file, -1
             close_file(file)
 
     def _main(self) -> None:
-        while (place := self._wanted.get()) is not None:
-            place.file = open_file(self._path)
-            _take(place.file)
-            if not place.claim():
-                self.leave(place)
-            place.given.set()
+        while (ticket := self._wanted.get()) is not None:
+            ticket.file = open_file(self._path)
+            _lock(ticket.file)
+            if not ticket.claim():
+                self.leave(ticket)
+            ticket.granted.set()
 
 
-def _take(file: int) -> None:
+def _lock(file: int) -> None:
     assert fcntl is not None
     fcntl.flock(file, fcntl.LOCK_EX)
 
 
-def _let_go(file: int) -> None:
+def _unlock(file: int) -> None:
     assert fcntl is not None
     fcntl.flock(file, fcntl.LOCK_UN)
 
@@ -155,11 +155,11 @@ class FileLock:
     def __init__(self, path: Path, *, gate_max_s: float) -> None:
         self._paths = (path, path.with_name(f"{path.name}-gate"))
         self._files: tuple[int, int] | None = None
-        self._gate = _Gate(self._paths[1])
-        self._gate_max_s = gate_max_s
+        self._turnstile = _Turnstile(self._paths[1])
+        self._turnstile_max_s = gate_max_s
 
     def open(self) -> None:
-        """Opens the lock's files. Raises ``OSError`` where they cannot be created."""
+        """Open the files of the lock and the turnstile. Raises ``OSError`` if they cannot be created."""
         if fcntl is not None and self._files is None:
             lock = open_file(self._paths[0])
             try:
@@ -173,32 +173,32 @@ class FileLock:
             files, self._files = self._files, None
             for file in files:
                 close_file(file)
-            self._gate.close()
+            self._turnstile.close()
 
     @contextmanager
     def held(self) -> Generator[None, None, None]:
-        """Waits for the lock, without a limit: whoever asked may give up meanwhile, the thread cannot."""
+        """Hold the lock during a ``with`` block. The wait has no limit; callers enforce their own timeout."""
         if fcntl is None or self._files is None:
             yield
             return
-        lock, gate = self._files
-        place: _Ticket | None = None
-        # A signal's handler may raise anywhere, just after a lock was given too. To let go of what is not held is fine.
+        lock, turnstile = self._files
+        ticket: _Ticket | None = None
+        # A signal handler may raise anywhere, even just after ``flock`` returns. Unlocking a free file does no harm.
         try:
-            if self._gate.is_stuck:
+            if self._turnstile.is_stuck:
                 time.sleep(_FAIRNESS_S)
             else:
                 try:
-                    fcntl.flock(gate, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    fcntl.flock(turnstile, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
-                    place = self._gate.wait(self._gate_max_s)
+                    ticket = self._turnstile.wait(self._turnstile_max_s)
             fcntl.flock(lock, fcntl.LOCK_EX)
-            fcntl.flock(gate, fcntl.LOCK_UN)
-            if place is not None:
-                self._gate.leave(place)
+            fcntl.flock(turnstile, fcntl.LOCK_UN)
+            if ticket is not None:
+                self._turnstile.leave(ticket)
             yield
         finally:
             fcntl.flock(lock, fcntl.LOCK_UN)
-            fcntl.flock(gate, fcntl.LOCK_UN)
-            if place is not None:
-                self._gate.leave(place)
+            fcntl.flock(turnstile, fcntl.LOCK_UN)
+            if ticket is not None:
+                self._turnstile.leave(ticket)

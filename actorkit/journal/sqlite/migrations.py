@@ -1,18 +1,21 @@
 """The tables of a SQLite journal, as numbered migrations. A released migration never changes; add a new one.
 
 A new journal gets the tables of schema 5 and then every later migration. ``upgrade`` runs migrations on older files.
-``REVISIONS`` add what older releases can ignore; every process runs the missing ones when it opens the journal.
+``REVISIONS`` add tables that older releases can ignore; every process runs the missing ones when it opens the journal.
 
-``record`` is filled in the order of commits, so that its rows are always appended; two unique indexes give the shards'
-logs and the streams. Measured against a table clustered by shard and position and one
-clustered by stream and sequence: over 1,000 streams it took 1.3 and 2 times as many rows a second, over one stream
-0.95 and 0.97 times. Keys cost two more index entries, but only for records that have one. Every commit writes the pages
-of ``shard`` that it changes, so its rows are few bytes, and what changes seldom is in ``lease``.
+``record`` is ordered by commit, so new rows always go to its end. Two unique indexes give the shards' logs and the
+streams. Compared with tables clustered by shard and position, and by stream and sequence, this layout stored 1.3 and 2
+times as many rows a second over 1,000 streams, and 0.95 and 0.97 times as many over one stream. A record with an
+idempotency key costs two more index entries. Every commit rewrites pages of ``shard``, so its rows are small, and the
+owner, which seldom changes, is in ``lease``.
 
-``owed`` holds messages and reminders (``lane`` tells which), and is filled at the end, too: only narrow indexes are
-written all over the place. When a lane is due stands in the row of its first message: with a table of their own, lanes
-made a message cost half as much again. The indexes begin with ``lane``, since messages come and go in a few pages of
-them: among a million pending reminders they would change as many pages as there are shards, and be half as fast.
+``owed`` is the outbox. It holds messages (``lane`` is 1) and reminders (``lane`` is 0), and also grows at its end, so
+only its narrow indexes get scattered writes. The due time of a lane is in the row of its first message, because a
+separate table of lanes made a message cost 1.5 times as much. The indexes begin with ``lane``, which keeps the
+short-lived messages in a few pages. Mixed with a million pending reminders, they would change a page for each shard,
+and be half as fast.
+
+``refused`` holds dead letters, ``form`` holds event schemas, and ``origin`` lists stream starts.
 """
 
 from __future__ import annotations
@@ -26,7 +29,6 @@ import msgspec
 
 from actorkit.journal.features import FEATURES_OFFSET
 from actorkit.journal.sqlite.links import LINKS
-from actorkit.journal.sqlite.removed_ids import REMOVED_IDS
 
 __all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
 
@@ -85,7 +87,7 @@ _SCHEMA_5: Final = (
 
 
 def create_tables(db: sqlite3.Connection, shards: int) -> None:
-    """Creates the tables of a new journal, inside the caller's transaction."""
+    """Create the tables of a new journal, inside the caller's transaction."""
     for statement in _SCHEMA_5:
         db.execute(statement)
     meta = {"schema": 5, "shards": shards, "generation": 1, "touched": 0, "secret": os.urandom(_SECRET_BYTES)}
@@ -97,7 +99,7 @@ def create_tables(db: sqlite3.Connection, shards: int) -> None:
 
 
 def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
-    """Applies every migration from ``schema`` on, inside the caller's transaction."""
+    """Apply every migration from ``schema`` on, inside the caller's transaction."""
     while schema in MIGRATIONS:
         schema, apply = MIGRATIONS[schema]
         apply(db, progress)
@@ -105,7 +107,7 @@ def migrate(db: sqlite3.Connection, schema: int, progress: Progress) -> None:
 
 
 def revise(db: sqlite3.Connection) -> None:
-    """Applies the missing revisions, inside the caller's transaction."""
+    """Apply the missing revisions, inside the caller's transaction."""
     revision: int = db.execute("SELECT coalesce(max(value), 0) FROM meta WHERE name = 'revision'").fetchone()[0]
     for number, statements in enumerate(REVISIONS[revision:], revision + 1):
         for statement in statements:
@@ -114,12 +116,12 @@ def revise(db: sqlite3.Connection) -> None:
 
 
 def newest_schema() -> int:
-    """The schema that this version of actorkit reads and writes."""
+    """Return the schema number that this version of actorkit reads and writes."""
     return max(migration.to_schema for migration in MIGRATIONS.values())
 
 
 def _from_1_to_5(db: sqlite3.Connection, progress: Progress) -> None:
-    """Adds members, the outbox, runs and event schemas, and converts the stored outcomes of commands."""
+    """Add the tables of members, the outbox, runs and event schemas, and convert the stored outcomes of commands."""
     meta = db.execute("SELECT name, value FROM meta WHERE name <> 'identity'").fetchall()
     # Snapshots of schema 1 lack the fingerprint of the code, so they would never be used again.
     for table in ("meta", "lease", "cursor", "snapshot"):
@@ -146,7 +148,7 @@ _decode_outcome_1: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw, str
 
 
 def _outcome_5(stored: bytes) -> bytes:
-    """Turns ``(digest, reply, code, reason, details)`` into ``(digest, reply, code, args, attributes)``."""
+    """Turn ``(digest, reply, code, reason, details)`` into ``(digest, reply, code, args, attributes)``."""
     try:
         digest, reply, code, reason, details = _decode_outcome_1(stored)
     except (msgspec.MsgspecError, TypeError, ValueError):
@@ -177,8 +179,11 @@ _REMOVAL: Final = (
         PRIMARY KEY(stream, sequence)) WITHOUT ROWID""",
     "CREATE INDEX origin_pending ON origin(pending_type, time_us) WHERE pending_type IS NOT NULL",
 )
-"""See ``actorkit.journal.removal``. ``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity
-type until the records before the origin are removed."""
+"""The tables of gaps and stream starts; see ``actorkit.journal.removal``.
+
+``first`` and ``last`` are values of ``record.log``. ``pending_type`` is the entity type until retention has removed the
+records before the stream start, and null afterwards.
+"""
 
 _ARCHIVE: Final = (
     "CREATE TABLE archive(id INTEGER PRIMARY KEY, location TEXT NOT NULL)",
@@ -191,17 +196,24 @@ _ARCHIVE: Final = (
         keys BLOB NOT NULL, PRIMARY KEY(stream, segment)) WITHOUT ROWID""",
     "CREATE TRIGGER stream_removed AFTER DELETE ON stream BEGIN DELETE FROM archived WHERE stream = OLD.id; END",
 )
-"""See ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
+"""The tables of ``actorkit.journal.archive.index``. ``archived.segment`` is the ``last`` position of the segment."""
+
+_REMOVED_IDS: Final = (
+    """CREATE TABLE removed_id(
+        first INTEGER PRIMARY KEY, version INTEGER NOT NULL, base INTEGER NOT NULL, entries BLOB NOT NULL)""",
+    "INSERT INTO removed_id SELECT 0, 0, count(*), x'' FROM meta WHERE name = 'feature:retention'",
+)
+"""The table that counts how often each run id was removed; see ``actorkit.journal.removed_ids``."""
 
 _GAP_PAGES: Final = ("CREATE TABLE gap_page(first INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, bits BLOB NOT NULL)",)
-"""See ``actorkit.journal.packed_gaps``."""
+"""The table that stores many small gaps as bitmaps; see ``actorkit.journal.packed_gaps``."""
 
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
     _ARCHIVE,
     LINKS,
-    REMOVED_IDS,
+    _REMOVED_IDS,
     _GAP_PAGES,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and

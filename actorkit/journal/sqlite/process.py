@@ -1,9 +1,9 @@
-"""A process of its own for the appends of one journal, for when there are many.
+"""Starts the append process, and sends it batches. ``process_main`` is the program that it runs.
 
-Threads of one Python process share the interpreter: a thread that stores thousands of rows a second and the event loop
-hold each other up, although SQLite itself runs beside it. So once appends come in large batches they are handed to
-another process, which does with them exactly what the writer's thread would do. It locks the file like any other
-process; leases and snapshots stay with the thread.
+The threads of one Python process share the GIL, so a thread that stores thousands of rows a second and the event loop
+delay each other. Once appends arrive in large batches, the store therefore sends them to a child process. The child
+runs the same code as the writer thread, and locks the file like any other process. All other writes, such as leases and
+snapshots, stay on the writer thread.
 """
 
 from __future__ import annotations
@@ -20,10 +20,9 @@ from functools import partial
 from typing import TypeAlias, cast
 
 import msgspec
-import structlog
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable
-from actorkit.journal.protocols import Append, AppendResult
+from actorkit.journal.records import Append, AppendResult
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.frames import (
     ANSWER_MAX_BYTES,
@@ -37,34 +36,42 @@ from actorkit.journal.sqlite.frames import (
     length_of,
     results_of,
 )
+from actorkit.logs import get_logger
 
 __all__ = ["AppendHelper", "AppendProcess"]
 
 _START_MAX_S = 30.0
-"""The time that an interpreter may take to start on a busy machine; the thread does the work meanwhile."""
-_MANY = 16
-"""Smaller commits are no reason for a process: the loop has time for the thread then."""
-_SILENT_MAX_S = 5.0
-"""The time that a batch may take beyond the waits for other processes, each of which has the busy timeout as its
-limit."""
-_MAIN = "import sys; sys.path[:] = sys.argv[2:]; from actorkit.journal.sqlite.process_main import main; main()"
-"""The program of the append process. It imports only from its parent's search path; ``-m`` would add the current
-directory."""
+"""The time that the append process may take to start on a busy machine. The writer thread appends meanwhile."""
+_LARGE_BATCH = 16
+"""Only batches of at least this size count towards starting the process. With smaller ones, the loop is not busy."""
+_ANSWER_MAX_S = 5.0
+"""The time that the process may take for a batch, in addition to two busy timeouts for locks. Then it is killed."""
+_MAIN = (
+    "import sys; sys.path[:] = sys.argv[2:]; import importlib.util as util; "
+    "sys.modules['actorkit'] = util.module_from_spec(util.find_spec('actorkit')); "
+    "sys.modules['actorkit.journal.sqlite'] = util.module_from_spec(util.find_spec('actorkit.journal.sqlite')); "
+    "from actorkit.journal.sqlite.process_main import main; main()"
+)
+"""The program of the append process.
+
+It imports only from its parent's search path; ``-m`` would add the current directory. It registers two packages without
+running their ``__init__`` files, which would import the whole runtime and the whole store.
+"""
 _SENT_AT_ONCE_BYTES = 1 << 20
 _answers = msgspec.msgpack.Decoder(Receipt)
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 
 OnFailure: TypeAlias = Callable[[AppendUncertain | JournalFailed], None]
-"""Told, before anybody else, what a batch has failed with, as far as that says something of the file."""
+"""Called with an error that leaves the file in doubt, before the sender of the failed batch receives the error."""
 
 
 Answered: TypeAlias = Callable[[Receipt | JournalError], None]
-"""Told once what the process has answered, or why it has not."""
+"""Called once for each frame that was sent, with the process's receipt, or with the reason why there is none."""
 
 
 class AppendProcess(asyncio.SubprocessProtocol):
-    """The process and the two pipes to it. All calls are made from the same asyncio loop."""
+    """The parent's end of one append process and its two pipes. Use it from one event loop only."""
 
     def __init__(
         self, file: str, settings: SqliteSettings, command: Sequence[str], on_failure: OnFailure | None
@@ -74,27 +81,27 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._command = command
         self._on_failure = on_failure
         self._started = False
-        self._watch: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.SubprocessTransport | None = None
         self._input: asyncio.WriteTransport | None = None
         self._received = bytearray()
         self._waiting: deque[Answered] = deque()
-        """Callers that wait for the answers to what was sent, in order."""
+        """One callback for each frame that has no receipt yet, in the order in which the frames were sent."""
         self._exited = asyncio.Event()
-        self._silenced = asyncio.Event()
-        """Set when the process's output has ended."""
+        self._output_closed = asyncio.Event()
+        """Set when the process's standard output has closed."""
         self.gone = False
-        """True once the process answers no more: another one would have to be started."""
+        """True once the process has exited or closed a pipe, so that it accepts no more batches."""
 
     async def start(self) -> None:
-        """Returns once the process has opened the file.
+        """Start the process, and return once it has opened the file.
 
-        Raises ``JournalUnavailable`` where it cannot be started or cannot open it in time.
+        Raises ``JournalUnavailable`` if the process cannot be started, or does not open the file in time.
         """
         pipe = subprocess.PIPE
         try:
-            # In a session of its own, since a terminal sends its signals to all processes of one.
+            # The process gets its own session, because a terminal sends its signals to all processes of a session.
             transport, _ = await self._loop.subprocess_exec(
                 lambda: self, *self._command, stdin=pipe, stdout=pipe, stderr=None, start_new_session=True
             )
@@ -103,16 +110,16 @@ class AppendProcess(asyncio.SubprocessProtocol):
             raise JournalUnavailable(f"The append process for {self._file} cannot be started: {error!r}") from error
         self._transport = transport
         self._input = cast("asyncio.WriteTransport", transport.get_pipe_transport(0))
-        # Each batch leaves at once: uvloop would keep it until this turn of the loop has done everything else.
+        # Write each batch at once. uvloop would otherwise buffer it until the end of the loop iteration.
         self._input.set_write_buffer_limits(high=0)
-        # And whole: for what the system has no room for, the process would wait until the loop comes round again.
+        # Let a whole batch fit into the kernel's buffer, or its rest would wait for the next loop iteration.
         if (connection := self._input.get_extra_info("socket")) is not None:
             with suppress(OSError):
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SENT_AT_ONCE_BYTES)
         try:
             async with asyncio.timeout(_START_MAX_S + self._settings.busy_timeout_s):
                 opened: asyncio.Future[Receipt] = self._loop.create_future()
-                self._send(frame(Setup(os.fsencode(self._file), self._settings, FORMAT)), partial(_tell, opened))
+                self._send(frame(Setup(os.fsencode(self._file), self._settings, FORMAT)), partial(_complete, opened))
                 results_of(await opened)
         except TimeoutError:
             await self.close()
@@ -126,7 +133,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._started = True
 
     def append(self, batch: Sequence[Append]) -> asyncio.Future[list[AppendResult]]:
-        """Appends as ``Journal.append`` does; the batch is sent already when this returns."""
+        """Append as ``Journal.append`` does. The batch has already been sent when this method returns."""
         outcome: asyncio.Future[list[AppendResult]] = self._loop.create_future()
         if len(self._waiting) >= self._settings.jobs_max:
             text = (
@@ -151,13 +158,13 @@ class AppendProcess(asyncio.SubprocessProtocol):
         return outcome
 
     async def close(self) -> None:
-        """Lets it finish what it has, and ends it by force after the busy timeout."""
+        """Let the process finish its batches and exit. Kill it if that takes longer than the busy timeout."""
         if self._transport is None or self._input is None:
             return
         self._input.close()
         try:
             async with asyncio.timeout(self._settings.busy_timeout_s):
-                await self._silenced.wait()
+                await self._output_closed.wait()
                 await self._exited.wait()
         except TimeoutError:
             self._kill("it does not end")
@@ -173,25 +180,25 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._waiting.append(answered)
         self._input.write(content)
         if len(self._waiting) == 1:
-            self._expect()
+            self._restart_timer()
 
-    def _expect(self) -> None:
-        """Watches from now on how long the next answer takes, if there is to be one."""
-        if self._watch is not None:
-            self._watch.cancel()
-        half_s = self._settings.busy_timeout_s + _SILENT_MAX_S / 2
+    def _restart_timer(self) -> None:
+        """Restart the timer for the next receipt, or stop the timer if no receipt is expected."""
+        if self._timer is not None:
+            self._timer.cancel()
+        half_s = self._settings.busy_timeout_s + _ANSWER_MAX_S / 2
         expected = self._started and self._waiting
-        self._watch = self._loop.call_later(half_s, self._silent, half_s) if expected else None
+        self._timer = self._loop.call_later(half_s, self._half_overdue, half_s) if expected else None
 
-    def _silent(self, half_s: float) -> None:
-        # Where this process has been stopped meanwhile, both timers are due at once, and the answer is there already.
-        self._watch = self._loop.call_later(half_s, self._kill, "it does not answer")
+    def _half_overdue(self, half_s: float) -> None:
+        # The timeout has two halves. If this process was suspended, a single timer would fire before the loop has read
+        # a receipt that is already in the pipe.
+        self._timer = self._loop.call_later(half_s, self._kill, "it does not answer")
 
     def _kill(self, why: str) -> None:
-        """Kills the process. What it has in hand is in doubt then, and no worse off than with an answer that never
-        comes."""
+        """Kill the process. Its unanswered batches then fail with ``AppendUncertain``."""
         if self._exited.is_set():
-            # Somebody else has got hold of its output, so that the end of that is not seen.
+            # Another process has inherited the output pipe, so the pipe never closes.
             self._end(None)
         elif self._transport is not None:
             _log.warning("journal.append_process_killed", file=self._file, why=why)
@@ -206,7 +213,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         while len(received) >= HEADER_BYTES:
             length = length_of(received[:HEADER_BYTES])
             if length > ANSWER_MAX_BYTES:
-                self._misunderstood(f"an answer of {length} bytes")
+                self._reject_output(f"an answer of {length} bytes")
                 return
             end = HEADER_BYTES + length
             if len(received) < end:
@@ -216,7 +223,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
             try:
                 answer = _answers.decode(content)
             except msgspec.MsgspecError as error:
-                self._misunderstood(repr(error))
+                self._reject_output(repr(error))
                 return
             self._answered(answer)
 
@@ -225,12 +232,12 @@ class AppendProcess(asyncio.SubprocessProtocol):
         if isinstance(error, AppendUncertain | JournalFailed):
             self._failed(error)
         waiting = self._waiting.popleft() if self._waiting else None
-        self._expect()
+        self._restart_timer()
         if waiting is not None:
             waiting(answer)
 
-    def _misunderstood(self, what: str) -> None:
-        """Gives up a process whose answers cannot be understood."""
+    def _reject_output(self, what: str) -> None:
+        """Fail the unanswered batches, and kill the process, because its output is not a valid receipt."""
         self._received.clear()
         self._end(None)
         self._kill(f"it sends {what}")
@@ -242,25 +249,25 @@ class AppendProcess(asyncio.SubprocessProtocol):
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
         self.gone = True
         if fd == 1:
-            # Not before: what it has said before it ended counts.
+            # Only the end of the output fails the batches, because the pipe may still hold receipts after the exit.
             self._end(exc)
-            self._silenced.set()
+            self._output_closed.set()
 
     def process_exited(self) -> None:
         self.gone = True
         self._exited.set()
 
     def _end(self, error: Exception | None) -> None:
-        """Marks the process as gone, and ends all unanswered batches with ``AppendUncertain``."""
+        """Mark the process as gone, and fail all unanswered batches with ``AppendUncertain``."""
         self.gone = True
         unanswered = list(self._waiting)
         self._waiting.clear()
-        self._expect()
+        self._restart_timer()
         if not unanswered:
             return
         _log.warning("journal.append_process_ended", file=self._file, unanswered=len(unanswered))
         text = f"The append process for {self._file} has exited. It is unknown whether the batch is stored."
-        # Also where whoever has sent it waits no longer: it may be stored all the same.
+        # Report the doubt even if the sender has stopped waiting, because the batch may be stored anyway.
         self._failed(AppendUncertain(text))
         for waiting in unanswered:
             uncertain = AppendUncertain(text)
@@ -269,15 +276,15 @@ class AppendProcess(asyncio.SubprocessProtocol):
 
 
 class AppendHelper:
-    """Decides when a journal gets an append process, and starts it beside the work that goes on."""
+    """Decides when a journal needs an append process, and starts the process in the background."""
 
     def __init__(self, file: str, settings: SqliteSettings) -> None:
         self.command: Sequence[str] | None = None
-        """The command that is started in place of the usual program."""
+        """A command line that replaces the usual program of the append process. Tests set it."""
         self._file = file
         self._settings = settings
         self._on_failure: OnFailure | None = None
-        # A program that was packed together with its interpreter would start itself once more.
+        # In a frozen program, ``sys.executable`` is the program itself, which must not be started again.
         possible = os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
         self._after = settings.process_after_appends if possible else None
         self._counted = 0
@@ -285,9 +292,9 @@ class AppendHelper:
         self._starting: asyncio.Task[None] | None = None
 
     async def open(self, on_failure: OnFailure | None = None) -> None:
-        """Waits for the process only where it is wanted from the start. Raises ``JournalUnavailable`` if it is not.
+        """Start the process now if ``process_after_appends`` is 0. Raises ``JournalUnavailable`` if that fails.
 
-        ``on_failure`` is told of every failure, also where whoever has sent the batch waits for it no longer.
+        ``on_failure`` is called for each commit in doubt, even if the sender of the batch has stopped waiting.
         """
         self._on_failure = on_failure or self._on_failure
         self._counted = 0
@@ -295,19 +302,22 @@ class AppendHelper:
             await self._start()
 
     def ready_for(self, appends: int) -> AppendProcess | None:
-        """The process that is to store a batch of so many appends; ``None``: the thread is."""
+        """Return the process that is to store a batch of this size, or ``None`` if the writer thread must store it.
+
+        Large batches are counted, and the process is started once they add up to ``process_after_appends``.
+        """
         if self._process is not None and not self._process.gone:
             return self._process
         if self._after is None or self._starting is not None:
             return None
-        if appends >= _MANY:
+        if appends >= _LARGE_BATCH:
             self._counted += appends
             if self._counted >= self._after:
                 self._starting = asyncio.create_task(self._try_to_start(), name="actorkit-journal-append-helper")
         return None
 
     async def close(self) -> None:
-        """Ends the process once it has done what it has."""
+        """Stop the process after it has stored the batches that it was sent."""
         starting, process = self._starting, self._process
         self._starting = self._process = None
         try:
@@ -330,14 +340,14 @@ class AppendHelper:
     async def _try_to_start(self) -> None:
         try:
             await self._start()
-        except Exception as error:  # noqa: BLE001 - whatever it is, the thread does as well, only slower
+        except Exception as error:  # noqa: BLE001 - the writer thread can still append, only slower
             self._after = None
             _log.warning("journal.no_append_process", file=self._file, error=str(error))
         finally:
             self._starting = None
 
 
-def _tell(waiting: asyncio.Future[Receipt], answer: Receipt | JournalError) -> None:
+def _complete(waiting: asyncio.Future[Receipt], answer: Receipt | JournalError) -> None:
     if waiting.done():
         return
     if isinstance(answer, JournalError):
@@ -347,7 +357,7 @@ def _tell(waiting: asyncio.Future[Receipt], answer: Receipt | JournalError) -> N
 
 
 def _command() -> list[str]:
-    """The interpreter that runs here; its search path follows the name under which the process can be recognised."""
+    """Return the command line of the append process: this interpreter, a name for ``ps``, and ``sys.path``."""
     isolated = ["-I"] if sys.flags.isolated else []
     path = [entry for entry in sys.path if isinstance(entry, str)]
     return [sys.executable, *isolated, "-c", _MAIN, "actorkit.journal.sqlite.process_main", *path]

@@ -1,8 +1,8 @@
-"""The append process: stores the batches that arrive on its standard input, and answers on its standard output.
+"""The program of the append process. It stores batches from standard input, and writes receipts to standard output.
 
-It lives as long as its input is open, which is as long as the process that it serves: whatever that one dies of, what
-is here already is stored or not, as an append that timed out would be, and then this process ends. Signals that are
-sent to both (Ctrl-C in a terminal, the end of a service) are for the other one to act on.
+The process runs until its input closes, which happens when its parent exits for any reason. A batch that has already
+arrived may still be stored then, like any append that has timed out. The process ignores signals that reach both
+processes, such as Ctrl-C or a service manager's ``SIGTERM``, because the parent handles them.
 """
 
 from __future__ import annotations
@@ -18,11 +18,9 @@ from types import FrameType
 from typing import BinaryIO
 
 import msgspec
-import structlog
 
-from actorkit import logs
 from actorkit.errors import ActorkitError, AppendUncertain, JournalUnavailable
-from actorkit.journal.protocols import Append, Refused
+from actorkit.journal.records import Append, Refused
 from actorkit.journal.sqlite.append import SqliteAppender
 from actorkit.journal.sqlite.connection import WriterConnection
 from actorkit.journal.sqlite.errors import no_lock
@@ -37,28 +35,29 @@ from actorkit.journal.sqlite.frames import (
     receipt_of,
 )
 from actorkit.journal.sqlite.lock import FileLock
+from actorkit.logs import configure, get_logger
 
 __all__ = ["main"]
 
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 
 class _NoLock(Exception):
-    """Other processes have kept the file for too long."""
+    """Another process has held the file lock for longer than the busy timeout."""
 
 
 class _Alarm:
-    """Ends the wait for a lock by a signal, since waiting for one has no time limit of its own."""
+    """Limits the wait for the file lock with ``SIGALRM``, because ``flock`` has no timeout."""
 
     def __init__(self, limit_s: float) -> None:
         self._limit_s = limit_s
         self._armed = False
         signal.signal(signal.SIGALRM, self._ring)
-        # The thread that has started this process may have blocked it.
+        # The signal mask is inherited from the parent's thread, which may have blocked the signal.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGALRM})
 
     def wait_for(self, enter: Callable[[], object]) -> None:
-        """Calls ``enter``. Raises ``_NoLock`` if it takes longer than the limit."""
+        """Call ``enter``. Raises ``_NoLock`` if it takes longer than the limit."""
         self._armed = True
         signal.setitimer(signal.ITIMER_REAL, self._limit_s)
         try:
@@ -74,14 +73,14 @@ class _Alarm:
 
 
 class _AppendServer:
-    def __init__(self, hello: Setup) -> None:
-        self._file = os.fsdecode(hello.file)
-        self._settings = hello.settings
-        self._format = hello.format
-        self._alarm = _Alarm(hello.settings.busy_timeout_s)
+    def __init__(self, setup: Setup) -> None:
+        self._file = os.fsdecode(setup.file)
+        self._settings = setup.settings
+        self._format = setup.format
+        self._alarm = _Alarm(setup.settings.busy_timeout_s)
         file = Path(self._file)
-        self._lock = FileLock(file.with_name(f"{file.name}-lock"), gate_max_s=hello.settings.gate_max_s)
-        self._connection = WriterConnection(self._file, hello.settings)
+        self._lock = FileLock(file.with_name(f"{file.name}-lock"), gate_max_s=setup.settings.gate_max_s)
+        self._connection = WriterConnection(self._file, setup.settings)
         self._appender: SqliteAppender
 
     def open(self) -> Receipt:
@@ -92,8 +91,8 @@ class _AppendServer:
             self._lock.open()
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
-                # The process that is served has settled what a crash had left when it opened the file.
-                shards, _, _ = self._connection.open(None, settle=False)
+                # The parent has already recovered the WAL, when it opened the file.
+                shards, _, _ = self._connection.open(None, recover=False)
         except (ActorkitError, OSError, _NoLock) as error:
             return _failed(JournalUnavailable(f"The append process cannot open {self._file}: {error!r}"))
         self._appender = SqliteAppender(shards=shards, settings=self._settings)
@@ -101,7 +100,7 @@ class _AppendServer:
         return Receipt(results=[])
 
     def serve(self, batch: bytes, answer: Callable[[Receipt], None]) -> None:
-        """Answers as soon as the batch is durable, and checkpoints then, if it is time to."""
+        """Store a batch, send its receipt as soon as the batch is durable, and then checkpoint if one is due."""
         try:
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
@@ -119,7 +118,7 @@ class _AppendServer:
             results = self._connection.transaction(lambda db: appender.append(db, appends), lambda: appender.pages)
         except ActorkitError as error:
             return _failed(error)
-        except Exception as error:  # noqa: BLE001 - whoever asked gets what happened
+        except Exception as error:  # noqa: BLE001 - the parent gets the error
             _log.error("journal.append_raised", file=self._file, error=repr(error), exc_info=error)
             return _failed(
                 AppendUncertain(
@@ -132,7 +131,7 @@ class _AppendServer:
         return receipt_of(results)
 
     def crashed(self, error: Exception) -> None:
-        """Ends all writing after an unexpected error."""
+        """Stop all writing after an unexpected error."""
         self._connection.crashed(error)
 
     @property
@@ -141,7 +140,7 @@ class _AppendServer:
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
     def close(self) -> None:
-        """Closes the connection while holding the lock, since the last one to close makes a checkpoint."""
+        """Close the connection under the file lock, because the last connection to close checkpoints."""
         try:
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
@@ -156,7 +155,7 @@ def _failed(error: ActorkitError) -> Receipt:
 
 
 def _read(source: BinaryIO) -> bytes | None:
-    """The next frame, or ``None`` at the end; half a frame comes from a process that was killed while writing it."""
+    """Return the next frame, or ``None`` at the end of the input. A partial frame from a killed parent is dropped."""
     header = source.read(HEADER_BYTES)
     if len(header) < HEADER_BYTES:
         return None
@@ -166,22 +165,22 @@ def _read(source: BinaryIO) -> bytes | None:
 
 
 def main() -> None:
-    """Serves until the input ends."""
+    """Store batches until the input ends."""
     for ignored in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2"):
         signal.signal(getattr(signal, ignored), signal.SIG_IGN)
-    # Whatever prints must not get between the answers.
+    # Redirect standard output, so that a stray ``print`` cannot corrupt the stream of receipts.
     target = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     if sys.stderr is None:
-        # The process that is served has closed its own.
+        # The parent has closed its standard error.
         sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-    logs.configure()
-    # Python 3.11 looks in vain for an adapter of each of these, which takes longer than to find one.
+    configure()
+    # Python 3.11 searches for an adapter for each value of these types, and a failed search is the slower one.
     sqlite3.register_adapter(bytes, bytes.__bytes__)
     sqlite3.register_adapter(type(None), lambda _: None)
 
-    def answer(what: Receipt) -> None:
-        target.write(frame(what))
+    def answer(receipt: Receipt) -> None:
+        target.write(frame(receipt))
         target.flush()
 
     source = sys.stdin.buffer
@@ -196,15 +195,15 @@ def main() -> None:
                 process.serve(batch, answer)
             except ConnectionError:
                 raise
-            except Exception as error:  # noqa: BLE001 - a process that ended here would end without a word
+            except Exception as error:  # noqa: BLE001 - the parent must learn why the process ends
                 process.crashed(error)
             failure = process.failure
             if failure is not None:
-                # Also where it has come after the answer, from the checkpoint: then nobody else knows of it.
+                # The checkpoint after a receipt may have failed, and the parent does not know that yet.
                 answer(failure)
                 break
     except ConnectionError:
-        # Nobody waits for the answer any more.
+        # The parent has closed the pipe.
         _log.debug("journal.append_process_left_alone")
     process.close()
     with suppress(ConnectionError):

@@ -1,40 +1,40 @@
-"""Origins, gaps and the removal of records in SQLite. Each function runs inside one transaction of the writer."""
+"""Stream starts (table ``origin``), gaps, and the removal of records in SQLite. See ``actorkit.journal.removal``."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from itertools import starmap
+from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.protocols import Append
-from actorkit.journal.removal import Gap, Removal
-from actorkit.journal.sqlite.gap_pages import overlaps_page
+from actorkit.journal.packed_gaps import with_packed
+from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.records import Append, Gap, PendingOrigin, Recorded, Removal
+from actorkit.journal.sqlite.gap_pages import SqliteGapTables, overlaps_page
+from actorkit.journal.sqlite.statements import look_up
 
-__all__ = [
-    "FIND_ORIGIN",
-    "READ_GAPS",
-    "READ_ORIGINS",
-    "READ_OUTCOMES",
-    "add_gap",
-    "remove",
-    "store_origins",
-]
+if TYPE_CHECKING:
+    # The append process imports this module, and needs none of the following.
+    from actorkit.journal.archive.reader import ArchiveReader
+    from actorkit.journal.sqlite.database import SqliteDatabase
 
-READ_GAPS: Final = f"""
+__all__ = ["SqliteRemovals", "store_stream_starts"]
+
+_READ_GAPS: Final = f"""
     WITH wanted(n, after, until) AS (VALUES {{wanted}})
     SELECT last >> {POSITION_BITS}, first & {POSITION_MASK}, last & {POSITION_MASK}, epoch FROM wanted CROSS JOIN gap
     ON last > after AND last <= coalesce((SELECT min(last) FROM gap WHERE last >= until), until)
     WHERE first <= until ORDER BY last"""  # noqa: S608 - our own constants
 
-FIND_ORIGIN: Final = """SELECT sequence FROM origin WHERE stream = ? AND sequence <= ? AND time_us <= ?
+_FIND_ORIGIN: Final = """SELECT sequence FROM origin WHERE stream = ? AND sequence <= ? AND time_us <= ?
     ORDER BY sequence DESC LIMIT 1"""
 
-READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
+_READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
     WHERE pending_type = ? AND time_us <= ? AND (time_us, stream, sequence) > (?, ?, ?)
     ORDER BY time_us, stream, sequence LIMIT ?"""
 
-READ_OUTCOMES: Final = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, 0, type, version, payload, time_us,
+_READ_OUTCOMES: Final = f"""
+    SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, 0, type, version, payload, time_us,
     epoch, metadata, key, outcome FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?1) AND sequence IS NULL
         AND log & {POSITION_MASK} > ?2 AND log & {POSITION_MASK} < ?3
@@ -43,8 +43,38 @@ READ_OUTCOMES: Final = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK},
 _NEXT_GAP: Final = "SELECT first, last, epoch FROM gap WHERE last >= ? ORDER BY last LIMIT 1"
 
 
-def store_origins(db: sqlite3.Connection, appends: Sequence[Append]) -> None:
-    """Lists the origins of stored appends. A deletion takes the stream's snapshots and its run with it."""
+class SqliteRemovals:
+    """The ``Removals`` of a SQLite store."""
+
+    def __init__(self, database: SqliteDatabase, gap_tables: SqliteGapTables, archive: ArchiveReader) -> None:
+        self._database = database
+        self._gap_tables = gap_tables
+        self._archive = archive
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        gaps: list[Gap] = []
+        for _, statement, parameters in look_up(_READ_GAPS, log_ranges(ranges)):
+            gaps += starmap(Gap, await self._database.read(statement, tuple(parameters)))
+        return await with_packed(self._gap_tables, gaps, ranges)
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        rows = await self._database.read(_FIND_ORIGIN, (stream, max_sequence, max_time_us))
+        return rows[0][0] if rows else 0
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        return list(starmap(PendingOrigin, await self._database.read(_READ_ORIGINS, (type, until_us, *after, limit))))
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        rows = await self._database.read(_READ_OUTCOMES, (stream, after, before, limit))
+        return await self._archive.outcomes(list(starmap(Recorded, rows)), stream, after, before, limit)
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        pages = sum(8 + 4 * (gap.last - gap.first + 1) for each in removals for gap in each.gaps)
+        return await self._database.write(lambda db: _remove_all(db, removals), pages=lambda: pages)
+
+
+def store_stream_starts(db: sqlite3.Connection, appends: Sequence[Append]) -> None:
+    """Record the stream start of each append. A deletion also deletes the stream's snapshots and its run."""
     for append in appends:
         assert append.origin is not None
         stream = append.stream
@@ -55,13 +85,13 @@ def store_origins(db: sqlite3.Connection, appends: Sequence[Append]) -> None:
             db.execute("DELETE FROM run WHERE stream = ?", (stream,))
 
 
-def remove(db: sqlite3.Connection, removals: Sequence[Removal]) -> list[bool]:
-    """Implements ``RemovalStore.remove_records``."""
+def _remove_all(db: sqlite3.Connection, removals: Sequence[Removal]) -> list[bool]:
+    """Carry out ``Removals.remove_records`` inside the writer's transaction."""
     results = [_remove(db, removal) for removal in removals]
     for shard in sorted({each.shard for each, done in zip(removals, results, strict=True) if done and each.whole}):
         db.execute("UPDATE shard SET head = head + 1 WHERE shard = ?", (shard,))
         head, epoch = db.execute("SELECT head, epoch FROM shard WHERE shard = ?", (shard,)).fetchone()
-        add_gap(db, Gap(shard, head, head, epoch))
+        _add_gap(db, Gap(shard, head, head, epoch))
     return results
 
 
@@ -83,7 +113,7 @@ def _remove(db: sqlite3.Connection, removal: Removal) -> bool:
         db.execute("DELETE FROM stream WHERE id = ?", found)
     db.executemany("DELETE FROM record WHERE log BETWEEN ? AND ?", ranges)
     for gap in removal.gaps:
-        add_gap(db, gap)
+        _add_gap(db, gap)
     db.execute("DELETE FROM snapshot WHERE stream = ? AND sequence <= ?", (stream, removal.until))
     db.execute("DELETE FROM origin WHERE stream = ? AND sequence <= ?", (stream, removal.until))
     if removal.completes:
@@ -98,8 +128,8 @@ def _overlaps_gap(db: sqlite3.Connection, first: int, last: int) -> bool:
     return (following is not None and following[0] <= last) or overlaps_page(db, first, last)
 
 
-def add_gap(db: sqlite3.Connection, gap: Gap) -> None:
-    """Adds a gap that overlaps no other, and merges it with its neighbours of the same epoch."""
+def _add_gap(db: sqlite3.Connection, gap: Gap) -> None:
+    """Add a gap that overlaps no other, and merge it with its neighbours of the same epoch."""
     start = gap.shard << POSITION_BITS
     first, last = start + gap.first, start + gap.last
     before = db.execute(

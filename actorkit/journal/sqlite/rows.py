@@ -1,76 +1,126 @@
-"""The rows of a journal in SQLite as all engines have them, for copies. Text is given and taken as bytes."""
+"""Reads and adds rows in the engine-neutral layout of ``actorkit journal copy``, in which text is passed as bytes.
+
+To have a new table copied, add it to ``_TABLES`` here and to the list in ``actorkit.journal.copying``.
+"""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+from actorkit.journal.packed_gaps import all_rows
 from actorkit.journal.positions import POSITION_BITS
-from actorkit.journal.protocols import Row
+from actorkit.journal.records import Row
+from actorkit.journal.sqlite.database import SqliteDatabase
+from actorkit.journal.sqlite.gap_pages import SqliteGapTables
 from actorkit.journal.sqlite.links import index_newest
 
-__all__ = ["READ", "add", "clear"]
+__all__ = ["SqliteRows"]
+
+
+class _Table(NamedTuple):
+    """The statements that copy one table."""
+
+    add: str
+    read: str = ""
+    """Selects the rows after a key, in key order. Empty if a copy reads these rows in another way."""
+
 
 _FIRST = """FROM owed AS first WHERE first.lane = 1 AND first.stream = owed.stream AND first.name = owed.name
     ORDER BY number LIMIT 1"""
-READ: Final = {
-    "message": f"""
-        SELECT CAST(stream AS BLOB), CAST(name AS BLOB), number, shard,
-            (SELECT at_us {_FIRST}), (SELECT tries {_FIRST}), call
-        FROM owed WHERE lane = 1 AND (stream, name, number) > (CAST(? AS TEXT), CAST(? AS TEXT), ?)
-        ORDER BY stream, name, number LIMIT ?""",  # noqa: S608 - our own constants
-    "reminder": """
-        SELECT CAST(stream AS BLOB), CAST(name AS BLOB), shard, number, call
-        FROM owed WHERE lane = 0 AND (stream, name) > (CAST(? AS TEXT), CAST(? AS TEXT))
-        ORDER BY stream, name LIMIT ?""",
-    "run": """
-        SELECT CAST(stream AS BLOB), CAST(type AS BLOB), CAST(phase AS BLOB), CAST(step AS BLOB), begun_us, changed_us,
-            tries, CAST(why AS BLOB), shard
-        FROM run WHERE stream > CAST(? AS TEXT) ORDER BY stream LIMIT ?""",
-    "refused": """
-        SELECT id, shard, CAST(sender AS BLOB), CAST(target AS BLOB), number, call, refusal, time_us
-        FROM refused WHERE id > ? ORDER BY id LIMIT ?""",
-    "form": """
-        SELECT CAST(type AS BLOB), CAST(event AS BLOB), version, CAST(form AS BLOB), release
-        FROM form WHERE (type, event, version, form) > (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))
-        ORDER BY type, event, version, form LIMIT ?""",
-    "release": "SELECT number, CAST(digest AS BLOB) FROM release WHERE number > ? ORDER BY number LIMIT ?",
-    "removed_id": "SELECT * FROM removed_id WHERE first > ? ORDER BY first LIMIT ?",
-    "origin": """
-        SELECT CAST(stream AS BLOB), sequence, time_us, CAST(pending_type AS BLOB)
-        FROM origin WHERE (stream, sequence) > (CAST(? AS TEXT), ?) ORDER BY stream, sequence LIMIT ?""",
+_TABLES: Final = {
+    "record": _Table(
+        add=f"""
+            INSERT INTO record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)
+            VALUES (?1 << {POSITION_BITS} | ?2, (SELECT id FROM stream WHERE name = CAST(?3 AS TEXT)), nullif(?4, 0),
+                CAST(?5 AS TEXT), ?6, ?7, ?8, ?9, ?10, CAST(?11 AS TEXT), ?12)""",  # noqa: S608
+    ),
+    "message": _Table(
+        add="""
+            INSERT INTO owed(lane, stream, name, number, shard, at_us, tries, call)
+            SELECT 1, stream, name, ?3, ?4, CASE WHEN NOT EXISTS (
+                SELECT 1 FROM owed WHERE lane = 1 AND stream = given.stream AND name = given.name) THEN ?5 END, ?6, ?7
+            FROM (SELECT CAST(?1 AS TEXT) AS stream, CAST(?2 AS TEXT) AS name) AS given""",
+        read=f"""
+            SELECT CAST(stream AS BLOB), CAST(name AS BLOB), number, shard,
+                (SELECT at_us {_FIRST}), (SELECT tries {_FIRST}), call
+            FROM owed WHERE lane = 1 AND (stream, name, number) > (CAST(? AS TEXT), CAST(? AS TEXT), ?)
+            ORDER BY stream, name, number LIMIT ?""",  # noqa: S608
+    ),
+    "reminder": _Table(
+        add="""
+            INSERT INTO owed(lane, stream, name, shard, number, at_us, tries, call)
+            VALUES (0, CAST(?1 AS TEXT), CAST(?2 AS TEXT), ?3, ?4, ?4, 0, ?5)""",
+        read="""
+            SELECT CAST(stream AS BLOB), CAST(name AS BLOB), shard, number, call
+            FROM owed WHERE lane = 0 AND (stream, name) > (CAST(? AS TEXT), CAST(? AS TEXT))
+            ORDER BY stream, name LIMIT ?""",
+    ),
+    "run": _Table(
+        add="""
+            INSERT INTO run VALUES (CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?,
+                CAST(? AS TEXT), ?)""",
+        read="""
+            SELECT CAST(stream AS BLOB), CAST(type AS BLOB), CAST(phase AS BLOB), CAST(step AS BLOB), begun_us,
+                changed_us, tries, CAST(why AS BLOB), shard
+            FROM run WHERE stream > CAST(? AS TEXT) ORDER BY stream LIMIT ?""",
+    ),
+    "refused": _Table(
+        add="INSERT INTO refused VALUES (?, ?, CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?, ?)",
+        read="""
+            SELECT id, shard, CAST(sender AS BLOB), CAST(target AS BLOB), number, call, refusal, time_us
+            FROM refused WHERE id > ? ORDER BY id LIMIT ?""",
+    ),
+    "form": _Table(
+        add="INSERT INTO form VALUES (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT), ?)",
+        read="""
+            SELECT CAST(type AS BLOB), CAST(event AS BLOB), version, CAST(form AS BLOB), release
+            FROM form WHERE (type, event, version, form) > (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))
+            ORDER BY type, event, version, form LIMIT ?""",
+    ),
+    "release": _Table(
+        add="INSERT INTO release VALUES (?, CAST(? AS TEXT))",
+        read="SELECT number, CAST(digest AS BLOB) FROM release WHERE number > ? ORDER BY number LIMIT ?",
+    ),
+    "gap": _Table(add="INSERT INTO gap VALUES (?, ?, ?)"),
+    "origin": _Table(
+        add="INSERT INTO origin VALUES (CAST(? AS TEXT), ?, ?, CAST(? AS TEXT))",
+        read="""
+            SELECT CAST(stream AS BLOB), sequence, time_us, CAST(pending_type AS BLOB)
+            FROM origin WHERE (stream, sequence) > (CAST(? AS TEXT), ?) ORDER BY stream, sequence LIMIT ?""",
+    ),
+    "removed_id": _Table(
+        add="INSERT OR REPLACE INTO removed_id VALUES (?, ?, ?, ?)",
+        read="SELECT * FROM removed_id WHERE first > ? ORDER BY first LIMIT ?",
+    ),
+    "head": _Table(add="UPDATE shard SET head = ?2 WHERE shard = ?1"),
+    "shard": _Table(add="UPDATE shard SET epoch = ?2 WHERE shard = ?1"),
+    "meta": _Table(add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)"),
 }
-
-_ADD: Final = {
-    "record": f"""
-        INSERT INTO record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)
-        VALUES (?1 << {POSITION_BITS} | ?2, (SELECT id FROM stream WHERE name = CAST(?3 AS TEXT)), nullif(?4, 0),
-            CAST(?5 AS TEXT), ?6, ?7, ?8, ?9, ?10, CAST(?11 AS TEXT), ?12)""",  # noqa: S608 - our own constant
-    "message": """
-        INSERT INTO owed(lane, stream, name, number, shard, at_us, tries, call)
-        SELECT 1, stream, name, ?3, ?4, CASE WHEN NOT EXISTS (
-            SELECT 1 FROM owed WHERE lane = 1 AND stream = given.stream AND name = given.name) THEN ?5 END, ?6, ?7
-        FROM (SELECT CAST(?1 AS TEXT) AS stream, CAST(?2 AS TEXT) AS name) AS given""",
-    "reminder": """
-        INSERT INTO owed(lane, stream, name, shard, number, at_us, tries, call)
-        VALUES (0, CAST(?1 AS TEXT), CAST(?2 AS TEXT), ?3, ?4, ?4, 0, ?5)""",
-    "run": """
-        INSERT INTO run VALUES (CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?,
-            CAST(? AS TEXT), ?)""",
-    "refused": "INSERT INTO refused VALUES (?, ?, CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?, ?)",
-    "form": "INSERT INTO form VALUES (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT), ?)",
-    "release": "INSERT INTO release VALUES (?, CAST(? AS TEXT))",
-    "gap": "INSERT INTO gap VALUES (?, ?, ?)",
-    "origin": "INSERT INTO origin VALUES (CAST(? AS TEXT), ?, ?, CAST(? AS TEXT))",
-    "removed_id": "INSERT OR REPLACE INTO removed_id VALUES (?, ?, ?, ?)",
-    "head": "UPDATE shard SET head = ?2 WHERE shard = ?1",
-    "shard": "UPDATE shard SET epoch = ?2 WHERE shard = ?1",
-    "meta": "INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)",
-}
+_CLEARED: Final = ("owed", "run", "refused", "form", "release", "origin")
+"""The tables that a copy empties before it fills them, by their names in SQLite."""
 
 
-def add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
+class SqliteRows:
+    """The row operations of a SQLite store's ``Maintenance``."""
+
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
+
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        if table == "gap":
+            return await all_rows(SqliteGapTables(self._database), after=after[0], limit=limit)
+        return await self._database.read(_TABLES[table].read, (*after, limit))
+
+    async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
+        await self._database.write(lambda db: _add(db, table, rows), pages=lambda: len(rows))
+
+    async def clear_rows(self) -> None:
+        await self._database.write(_clear)
+
+
+def _add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
     if table == "record":
         names = [(row[2],) for row in rows]
         db.executemany("INSERT OR IGNORE INTO stream(name) VALUES (CAST(? AS TEXT))", names)
@@ -84,11 +134,11 @@ def add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
             db.executemany(
                 "DELETE FROM stream WHERE id = ?1 AND NOT EXISTS (SELECT 1 FROM record WHERE stream = ?1)", ids
             )
-    db.executemany(_ADD[table], rows)
+    db.executemany(_TABLES[table].add, rows)
     if table == "record":
         index_newest(db, [row[9] for row in rows])
 
 
-def clear(db: sqlite3.Connection) -> None:
-    for table in ("owed", "run", "refused", "form", "release", "origin"):
+def _clear(db: sqlite3.Connection) -> None:
+    for table in _CLEARED:
         db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own constants

@@ -1,20 +1,26 @@
-"""The table of runs in SQLite.
+"""The table of workflow runs in SQLite.
 
-A row costs its place by name, one in the index by phase, step and age, and one in that of the active runs of a shard:
-``shard`` is null where nobody has to go on with the run, so that those that sleep or have ended are not in there.
+Each run has one entry in the table, one in the index by phase, step and start time, and, while it is active, one in the
+index by shard. ``shard`` is null for a run that sleeps or has ended, which keeps such runs out of that index.
 """
 
 from __future__ import annotations
 
+import json
 import sqlite3
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Sequence
+from itertools import starmap
+from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import Row
+from actorkit.journal.checks import INT64_MAX, runs_after
+from actorkit.journal.records import Row, RunEntry
 from actorkit.journal.sqlite.statements import look_up
 
-__all__ = ["ACTIVE_RUNS", "COUNT_RUNS", "READ_RUNS", "store_runs"]
+if TYPE_CHECKING:
+    # The append process imports this module, and needs none of the following.
+    from actorkit.journal.sqlite.database import SqliteDatabase
+
+__all__ = ["ACTIVE_RUNS", "READ_RUNS", "SqliteRuns", "store_runs"]
 
 _STORE = """
     WITH wanted(n, stream, type, phase, step, begun_us, changed_us, tries, why, shard) AS (VALUES {wanted})
@@ -31,28 +37,59 @@ ACTIVE_RUNS: Final = """
             WHERE stream IS NOT NULL
         ORDER BY 1 NULLS LAST LIMIT ?3)
     SELECT stream FROM next WHERE stream IS NOT NULL ORDER BY stream"""
-"""Merges the shards ?1: whichever has the least stream gives it, and then shows its next one."""
+"""Lists the active runs of the shards ?1 by merging the shards' index ranges, so it reads about ?3 rows."""
 
-_AFTER = """SELECT stream FROM run WHERE type = ?1 AND phase = ?2 AND (step, begun_us, stream) > ({place})
+_AFTER = """SELECT stream FROM run WHERE type = ?1 AND phase = ?2 AND (step, begun_us, stream) > ({key})
     ORDER BY step, begun_us, stream LIMIT 1"""
-_ITS_PLACE = f"+found.step, CASE WHEN found.begun_us <= ?4 THEN found.begun_us ELSE {INT64_MAX} END, +found.stream"
-"""The position from which the next run is looked for: behind its whole step where a run has begun too late. With a
-plus, since SQLite uses an index for values only."""
+_NEXT_KEY = f"+found.step, CASE WHEN found.begun_us <= ?4 THEN found.begun_us ELSE {INT64_MAX} END, +found.stream"
+"""The index key after which the next run is searched. After a run that began too late, it skips the rest of the step.
+
+The unary plus turns a column into a plain value, without which SQLite would not use the index.
+"""
 READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
-        SELECT * FROM run WHERE stream = ({_AFTER.format(place="?5, ?6, ?7")})
+        SELECT * FROM run WHERE stream = ({_AFTER.format(key="?5, ?6, ?7")})
         UNION ALL
-        SELECT run.* FROM found CROSS JOIN run ON run.stream = ({_AFTER.format(place=_ITS_PLACE)})
+        SELECT run.* FROM found CROSS JOIN run ON run.stream = ({_AFTER.format(key=_NEXT_KEY)})
         WHERE ?3 IS NULL OR found.step = ?3)
     SELECT stream, phase, step, tries, why, begun_us, changed_us FROM found
     WHERE begun_us <= ?4 AND (?3 IS NULL OR step = ?3) LIMIT ?8"""  # noqa: S608 - our own constants
-"""Goes from one run to the next, so that what has begun too late is not read to find what has not."""
+"""Reads a page of runs with one index seek for each, so that runs that began after ?4 are skipped, not scanned."""
 
-COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
+_COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
+
+
+class SqliteRuns:
+    """The ``Runs`` of a SQLite store."""
+
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
+
+    async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
+        return [
+            row[0] for row in await self._database.read(ACTIVE_RUNS, (json.dumps(list(shards)), after, max(limit, 0)))
+        ]
+
+    async def read_runs(
+        self,
+        type: str,
+        phase: str,
+        *,
+        step: str | None = None,
+        until_us: int | None = None,
+        after: tuple[str, int, str] | None = None,
+        limit: int,
+    ) -> list[RunEntry]:
+        until_us = INT64_MAX if until_us is None else until_us
+        asked = type, phase, step, until_us, *runs_after(step, after), max(limit, 0)
+        return list(starmap(RunEntry, await self._database.read(READ_RUNS, asked)))
+
+    async def count_runs(self) -> dict[tuple[str, str], int]:
+        return {(type, phase): count for type, phase, count in await self._database.read(_COUNT_RUNS, ())}
 
 
 def store_runs(db: sqlite3.Connection, rows: Collection[Row]) -> None:
-    """Stores the rows of runs, each in place of the one that is there, whose ``begun_us`` stays."""
-    # In the order of the table, which costs a fifth less.
+    """Insert or replace the rows of runs. A replaced row keeps its ``begun_us``."""
+    # Writing in the table's order is about 20 % faster.
     for _, statement, parameters in look_up(_STORE, sorted(rows)):
         db.execute(statement, parameters)

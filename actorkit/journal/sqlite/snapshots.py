@@ -1,22 +1,79 @@
-"""Snapshots in SQLite. Each function runs inside one transaction of the writer."""
+"""Snapshots in SQLite. Snapshots that are saved at about the same time share one transaction."""
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import Sequence
 
-from actorkit.journal.protocols import StoredSnapshot
+from actorkit.errors import JournalUnavailable
+from actorkit.journal.records import StoredSnapshot
+from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["READ_SNAPSHOTS", "delete_snapshots", "save_snapshots"]
+__all__ = ["SqliteSnapshots"]
 
+_SNAPSHOTS_AT_ONCE = 256
 
-READ_SNAPSHOTS = """SELECT stream, sequence, time_us, payload FROM snapshot
+_READ_SNAPSHOTS = """SELECT stream, sequence, time_us, payload FROM snapshot
     WHERE stream = ?1 AND (?2 IS NULL OR sequence <= ?2) AND (?3 IS NULL OR time_us <= ?3)
     ORDER BY sequence DESC LIMIT ?4"""
 
 
-def save_snapshots(db: sqlite3.Connection, snapshots: Sequence[tuple[StoredSnapshot, int]]) -> None:
-    """Stores each snapshot and deletes all but the given number of its stream's newest."""
+class _Group:
+    """Snapshots that are stored in one transaction, each with its ``keep``, and the task that stores them."""
+
+    __slots__ = ("snapshots", "task")
+
+    def __init__(self) -> None:
+        self.snapshots: list[tuple[StoredSnapshot, int]] = []
+        self.task: asyncio.Task[None] | None = None
+
+
+class SqliteSnapshots:
+    """The ``Snapshots`` of a SQLite store."""
+
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
+        self._group: _Group | None = None
+        """The group that new snapshots join, until its transaction is next in line."""
+        self._saving = asyncio.Lock()
+
+    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
+        """Add the snapshot to the waiting group, and return when that group is stored."""
+        group = self._group
+        if group is None:
+            group = self._group = _Group()
+        if len(group.snapshots) >= _SNAPSHOTS_AT_ONCE:
+            raise JournalUnavailable(
+                f"{_SNAPSHOTS_AT_ONCE} snapshots are waiting for {self._database.file} already. Retry later."
+            )
+        # Add the snapshot first, because an eager task factory starts the task at once.
+        group.snapshots.append((snapshot, keep))
+        if group.task is None:
+            group.task = asyncio.create_task(self._save_group(group))
+            group.task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.shield(group.task)
+
+    async def _save_group(self, group: _Group) -> None:
+        async with self._saving:
+            self._group = None
+            await self._database.write(
+                lambda db: _save(db, group.snapshots),
+                pages=lambda: sum(8 + len(snapshot.payload) // 4000 for snapshot, _ in group.snapshots),
+            )
+
+    async def load_snapshots(
+        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
+    ) -> list[StoredSnapshot]:
+        rows = await self._database.read(_READ_SNAPSHOTS, (stream, max_sequence, max_time_us, limit))
+        return [StoredSnapshot(*row) for row in rows]
+
+    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
+        return await self._database.write(lambda db: _delete(db, name, limit), pages=lambda: 8 * limit)
+
+
+def _save(db: sqlite3.Connection, snapshots: Sequence[tuple[StoredSnapshot, int]]) -> None:
+    """Store each snapshot, and delete all but the newest ``keep`` snapshots of its stream."""
     for snapshot, keep in snapshots:
         stream = snapshot.stream
         db.execute(
@@ -30,8 +87,8 @@ def save_snapshots(db: sqlite3.Connection, snapshots: Sequence[tuple[StoredSnaps
         )
 
 
-def delete_snapshots(db: sqlite3.Connection, name: str, limit: int) -> int:
-    """Deletes snapshots. The streams of a type sort from ``type/`` to before ``type0``: "0" follows "/"."""
+def _delete(db: sqlite3.Connection, name: str, limit: int) -> int:
+    """Delete snapshots by stream or type. A type's streams lie between ``type/`` and ``type0``, as "0" follows "/"."""
     first, end = (name, f"{name}\0") if "/" in name else (f"{name}/", f"{name}0") if name else ("", "\U0010ffff")
     return db.execute(
         """DELETE FROM snapshot WHERE rowid IN

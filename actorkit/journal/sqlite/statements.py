@@ -10,22 +10,22 @@ from itertools import chain
 __all__ = ["KEYS_AT_ONCE", "insert_many", "look_up"]
 
 KEYS_AT_ONCE = 512
-"""The most keys that are looked up in one statement."""
+"""The maximum number of keys that one statement looks up."""
 
 _ROWS_AT_ONCE = (256, 64)
-"""Beyond these, a statement for each number of rows: all are kept prepared by the connection."""
+"""The row counts of large inserts. Each smaller count has its own statement, and the connection caches them all."""
 
 
 def insert_many(
     db: sqlite3.Connection, into: str, columns: int, values: Sequence[object], *, or_roll_back: bool = True
 ) -> None:
-    """Inserts rows, given one after another in a flat list, with few steps of many rows.
+    """Insert rows with a few multi-row statements. ``values`` is a flat list of the columns of all rows.
 
-    ``executemany`` takes a step for each row and lets go of the interpreter's lock at each. Against a busy event loop
-    each step then waits to get it back: 2,000 rows/s were measured where these statements made 80,000.
+    ``executemany`` frees the GIL for each row, and beside a busy event loop it then waits to get the GIL back. It
+    stored 2,000 rows/s where these statements stored 80,000.
 
-    A violated constraint ends the whole transaction, unless told otherwise. So SQLite need not keep a copy of each page
-    that a statement of many rows changes, which it would need to undo that statement alone.
+    With ``or_roll_back``, a violated constraint ends the whole transaction. SQLite then need not copy each page that
+    the statement changes, as it must to undo only the statement.
     """
     start = 0
     left = len(values) // columns
@@ -47,10 +47,10 @@ _KEYS_AT_ONCE = (8, 64, KEYS_AT_ONCE)
 
 
 def look_up(statement: str, keys: Sequence[tuple[object, ...]]) -> Iterator[tuple[int, str, list[object]]]:
-    """The statements that look up many keys at once, each with the number of its first key and its parameters.
+    """Yield statements that look up many keys at once, each as (index of its first key, SQL, parameters).
 
-    ``statement`` has ``{wanted}`` for the rows of the keys, whose first column is a number from 0. (In JSON, text would
-    end at its first null character.)
+    ``{wanted}`` in ``statement`` is replaced by one row for each key, with a row number from 0 as its first column. The
+    keys are not passed as JSON, because SQLite's JSON text ends at the first null character.
     """
     for start in range(0, len(keys), KEYS_AT_ONCE):
         some = keys[start : start + KEYS_AT_ONCE]

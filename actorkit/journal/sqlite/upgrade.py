@@ -1,4 +1,4 @@
-"""Bringing an older SQLite journal to the newest schema: alone, after a copy, and in one transaction.
+"""Migrates an older SQLite journal to the newest schema, with exclusive access, after a backup, in one transaction.
 
 A kill at any point leaves either the old journal or the migrated one. Processes that start together take turns at a
 lock file: the first migrates, and the others wait for it and then find nothing to do.
@@ -15,18 +15,17 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing
 from actorkit.journal.sqlite.lock import close_file, fcntl, open_file
 from actorkit.journal.sqlite.migrations import MIGRATIONS, Progress, migrate, newest_schema
-from actorkit.journal.sqlite.schema import connect_read_only, stored_schema
+from actorkit.journal.sqlite.setup import connect_read_only, stored_schema
+from actorkit.logs import get_logger
 
 __all__ = ["is_open_elsewhere", "outdated_schema", "upgrade"]
 
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 _TURN_MAX_S: Final = 3600.0
 """How long a process waits for another one to finish its migration."""
@@ -39,7 +38,7 @@ class _Cancelled(Exception):
 
 
 async def upgrade(file: Path, *, busy_timeout_s: float, progress: Progress | None = None) -> None:
-    """Migrates the file if it is an older journal, and leaves any other file alone.
+    """Migrate the file if it is an older journal, and leave any other file alone.
 
     Raises ``ConfigurationError`` if another program has the file open, and ``JournalUnavailable`` if the migration
     fails. In both cases, and after a cancellation, the journal is unchanged.
@@ -71,7 +70,7 @@ async def upgrade(file: Path, *, busy_timeout_s: float, progress: Progress | Non
 
 
 def outdated_schema(file: Path, busy_timeout_s: float) -> int | None:
-    """The journal's schema if it needs a migration, otherwise ``None``."""
+    """Return the journal's schema number if it needs a migration, otherwise ``None``."""
     with closing(connect_read_only(file, busy_timeout_s=busy_timeout_s)) as db:
         schema = stored_schema(db)
     return schema if schema in MIGRATIONS else None
@@ -87,7 +86,7 @@ def _may_be_outdated(file: Path) -> bool:
 
 @contextmanager
 def _turn(file: Path, cancelled: threading.Event) -> Generator[None]:
-    """Waits until no other process is migrating the file."""
+    """Wait until no other process is migrating the file, and keep other migrations out during the block."""
     lock = open_file(file.with_name(f"{file.name}-lock-migration"))
     try:
         until_s = time.monotonic() + _TURN_MAX_S
@@ -113,7 +112,7 @@ def _try_lock(lock: int) -> bool:
 
 
 def _lock_out_others(db: sqlite3.Connection) -> bool:
-    """Takes SQLite's exclusive lock until ``db`` closes. Returns false if another connection has the file open.
+    """Take SQLite's exclusive lock until ``db`` closes. Return False if another connection has the file open.
 
     In WAL mode every connection holds a shared lock for as long as it is open, so even an idle node is noticed.
     """
@@ -129,7 +128,7 @@ def _lock_out_others(db: sqlite3.Connection) -> bool:
 
 
 def is_open_elsewhere(file: Path) -> bool:
-    """True if another connection has the file open."""
+    """Return True if another connection has the file open."""
     with closing(sqlite3.connect(file, isolation_level=None, timeout=0)) as db:
         return not _lock_out_others(db)
 

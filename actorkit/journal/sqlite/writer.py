@@ -1,8 +1,8 @@
-"""The one thread that writes to a SQLite file.
+"""The thread that writes to a SQLite file.
 
-Everything that changes the file runs here, one job at a time: a job waits for the lock (``lock``), and
-whoever asked for it may give up until then, so that no call waits for ever although the thread may. Results go back to
-the loop before the log file is checkpointed; the lock is held until that is done.
+Writes are jobs in a queue, and run one at a time under the file lock (see ``lock``). The thread's wait for the lock has
+no limit, but a job that has not begun within the busy timeout fails, so no caller waits forever. The thread passes a
+job's result to the event loop first, then checkpoints if one is due, and only then frees the lock.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-import structlog
 
 from actorkit.errors import ActorkitError, JournalUnavailable
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import WriterConnection
 from actorkit.journal.sqlite.errors import no_lock
 from actorkit.journal.sqlite.lock import FileLock
-from actorkit.journal.sqlite.members import SqliteMembers
+from actorkit.journal.sqlite.member_files import MemberFiles
+from actorkit.logs import get_logger
 
 __all__ = ["SqliteWriter"]
 
 T = TypeVar("T")
-_log = structlog.get_logger("actorkit.journal")
+_log = get_logger("actorkit.journal")
 
 
 class _Job(msgspec.Struct):
@@ -40,17 +40,17 @@ class _Job(msgspec.Struct):
     claimed: threading.Lock = msgspec.field(default_factory=threading.Lock)
 
     def claim(self) -> bool:
-        """True at most once: either the thread does the work, or it is given up before it began."""
+        """Return True to the first caller only. This decides whether the job runs or times out before it begins."""
         return not self.future.cancelled() and self.claimed.acquire(blocking=False)
 
     def deliver(self, result: object, error: BaseException | None) -> None:
-        """Passes the result from the thread to the loop, unless that is gone."""
+        """Pass the job's result from the thread to the event loop, unless the loop is closed."""
         try:
-            self.future.get_loop().call_soon_threadsafe(self._settle, result, error)
+            self.future.get_loop().call_soon_threadsafe(self._complete, result, error)
         except RuntimeError:
             _log.debug("journal.loop_gone")
 
-    def _settle(self, result: Any, error: BaseException | None) -> None:
+    def _complete(self, result: Any, error: BaseException | None) -> None:
         if self.timer is not None:
             self.timer.cancel()
         if self.future.done():
@@ -62,11 +62,11 @@ class _Job(msgspec.Struct):
 
 
 class SqliteWriter:
-    """The thread, the connection that it owns, and the queue before it."""
+    """The writer thread, with its connection and its queue of jobs."""
 
     def __init__(self, file: Path, settings: SqliteSettings) -> None:
         self.connection = WriterConnection(str(file), settings)
-        self.members = SqliteMembers(file)
+        self.member_files = MemberFiles(file)
         self._file = str(file)
         self._settings = settings
         self._lock = FileLock(file.with_name(f"{file.name}-lock"), gate_max_s=settings.gate_max_s)
@@ -76,7 +76,7 @@ class SqliteWriter:
     # --------------------------------------------------------------------------------------------------- from the loop
 
     async def open(self, shards: int | None) -> tuple[int, int, bytes]:
-        """Starts the thread and opens the file; returns what ``prepare`` does."""
+        """Start the thread and open the file. Return the number of shards, the generation and the secret."""
         try:
             self._lock.open()
         except OSError as error:
@@ -86,20 +86,20 @@ class SqliteWriter:
         self._thread.start()
         return await self._submit(lambda: self.connection.open(shards))
 
-    def run(self, body: Callable[[sqlite3.Connection], T], *, pages: Callable[[], int] = lambda: 8) -> Awaitable[T]:
-        """Runs ``body`` in one transaction in the thread; its result is durable once it is there.
+    def run(self, work: Callable[[sqlite3.Connection], T], pages: Callable[[], int]) -> Awaitable[T]:
+        """Run ``work`` in one transaction on the thread. The awaitable gives its result once the commit is durable.
 
-        ``pages`` says about how many pages it writes. Raises ``JournalUnavailable`` if surely nothing was stored,
-        ``AppendUncertain`` if that is not known, ``JournalFailed`` if the process must end.
+        ``pages`` estimates the pages that ``work`` writes. Raises ``JournalUnavailable`` if nothing was stored,
+        ``AppendUncertain`` if that is unknown, and ``JournalFailed`` if the process must exit.
         """
-        return self._submit(lambda: self.connection.transaction(body, pages))
+        return self._submit(lambda: self.connection.transaction(work, pages))
 
     def vacuum(self) -> Awaitable[None]:
-        """Rewrites the file without its free pages. All other writers wait meanwhile."""
+        """Rewrite the file without its free pages. All other writers wait meanwhile."""
         return self._submit(self.connection.vacuum)
 
     async def close(self) -> None:
-        """Takes the lock, checkpoints and closes; gives up after the busy timeout."""
+        """Checkpoint, close the connection and stop the thread. Wait for the file lock for at most the busy timeout."""
         try:
             if self.connection.is_open:
                 await self._submit(self._close)
@@ -124,7 +124,7 @@ class SqliteWriter:
         return job.future
 
     def _give_up(self, job: _Job) -> None:
-        # They refer to each other.
+        # Break the reference cycle between the job and its timer.
         job.timer = None
         if job.claim():
             text = no_lock(self._file, self._settings.busy_timeout_s)
@@ -138,10 +138,10 @@ class SqliteWriter:
             try:
                 if connection.failed is None:
                     self._do(job)
-            except BaseException as error:  # noqa: BLE001 - a thread that ended here would end silently
+            except BaseException as error:  # noqa: BLE001 - the thread must not end without a report
                 connection.crashed(error)
             if connection.failed is not None:
-                # Whoever has an answer already keeps it.
+                # This has no effect on a job that already has its result.
                 job.deliver(None, connection.failed)
         try:
             with self._lock.held():
@@ -151,7 +151,7 @@ class SqliteWriter:
         self._lock.close()
 
     def _close(self) -> None:
-        self.members.close()
+        self.member_files.close()
         self.connection.close()
 
     def _do(self, job: _Job) -> None:
@@ -160,7 +160,7 @@ class SqliteWriter:
                 return
             try:
                 result = job.work()
-            except BaseException as error:  # noqa: BLE001 - the thread goes on; the caller gets what happened
+            except BaseException as error:  # noqa: BLE001 - the caller gets the error, and the thread continues
                 job.deliver(None, error)
             else:
                 job.deliver(result, None)

@@ -1,4 +1,4 @@
-"""Opening the file of a SQLite journal: recognising it, creating it, and checking its schema."""
+"""Connects to a journal's file, creates its tables if the file is new, and checks its schema number."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ _STATEMENTS_CACHED = 512
 
 
 def connect(file: str, *, busy_timeout_s: float, cache_max_kib: int) -> sqlite3.Connection:
-    """The writer's connection. Every commit is synced; checkpoints are made by the writer alone.
+    """Open a write connection that syncs every commit and never checkpoints by itself.
 
-    SQLite's automatic checkpoints would also run under our lock, but they ignore errors: a failed sync of the database
-    file followed by a successful one loses what the log file no longer holds. Raises ``ConfigurationError`` where the
-    file is something else than a journal, which is then left as it was.
+    SQLite's automatic checkpoints ignore errors. If a sync of the database file fails and the next one succeeds, pages
+    that have left the WAL are lost. So ``Checkpointer`` runs all checkpoints.
+
+    Raises ``ConfigurationError``, and leaves the file unchanged, if the file is neither a journal nor empty.
     """
     db = sqlite3.connect(file, isolation_level=None, timeout=busy_timeout_s, cached_statements=_STATEMENTS_CACHED)
     try:
@@ -64,12 +65,12 @@ def _application_id(db: sqlite3.Connection) -> int:
 
 
 def connect_read_only(file: Path, *, busy_timeout_s: float = 5.0) -> sqlite3.Connection:
-    """A connection that never changes the file, not even by a checkpoint when it closes."""
+    """Open a connection that never changes the file, not even by a checkpoint when it closes."""
     return sqlite3.connect(f"{file.resolve().as_uri()}?mode=ro", uri=True, timeout=busy_timeout_s)
 
 
 def stored_schema(db: sqlite3.Connection) -> int | None:
-    """The number of the journal's schema, or ``None`` if the database is not a journal."""
+    """Return the journal's schema number, or ``None`` if the database is not a journal."""
     if _application_id(db) != APPLICATION_ID:
         return None
     schema: int = db.execute("SELECT value FROM meta WHERE name = 'schema'").fetchone()[0]
@@ -77,7 +78,7 @@ def stored_schema(db: sqlite3.Connection) -> int | None:
 
 
 def check_schema(file: str | Path, schema: int) -> None:
-    """Raises ``ConfigurationError`` unless this version of actorkit can use or migrate the schema."""
+    """Raise ``ConfigurationError`` unless this version of actorkit can use or migrate the schema."""
     newest = newest_schema()
     if schema > newest:
         raise ConfigurationError(
@@ -92,10 +93,11 @@ def check_schema(file: str | Path, schema: int) -> None:
 
 
 def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int, int, bytes]:
-    """Creates or checks the schema; returns the number of shards, the generation and the secret.
+    """Create or check the tables, and run missing revisions. Return the number of shards, the generation and the
+    secret.
 
-    Raises ``NamespaceMismatch`` where the file has another number of shards, ``ConfigurationError`` where a newer
-    version of actorkit wrote it.
+    Raises ``NamespaceMismatch`` if the file has another number of shards, and ``ConfigurationError`` if a newer version
+    of actorkit wrote it.
     """
     mode = db.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":
@@ -134,5 +136,5 @@ def _transaction(db: sqlite3.Connection) -> Generator[None]:
 
 
 def touch(db: sqlite3.Connection) -> None:
-    """Makes a small write, so that the commit around it goes to disk."""
+    """Make a small write, so that the enclosing transaction's commit is synced to disk."""
     db.execute("UPDATE meta SET value = value + 1 WHERE name = 'touched'")

@@ -1,47 +1,42 @@
-"""Reading events from SQLite. Replays and projections read a whole page of events as one row.
+"""Reads records from SQLite: by stream, by shard and by idempotency key. ``append`` writes them.
 
-The interpreter's lock is taken and let go once for each row that is read. So rows of their own cost a replay as much as
-folding them does, and against a busy event loop each of them waits for the interpreter. Here SQLite itself puts a page
-together: one row, whose columns hold all sequences, types, versions, lengths and payloads. Of 100,000 events that takes
-50 ms, during which Python folds the page before, where five columns of rows took 80 ms of Python's own time.
+Replays and projections read a whole page of events as one row. The ``sqlite3`` module frees and takes the GIL once for
+each row. So one row per event would cost a replay as much as applying the events, and beside a busy event loop each row
+would wait for the GIL. Instead, SQLite builds one row whose columns hold all sequences, types, versions, lengths and
+payloads. For 100,000 events that takes 50 ms, while Python applies the previous page. One row per event took 80 ms of
+Python's own time.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import starmap
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.bulk import OUTCOME_MAX_BYTES, Skimmed
-from actorkit.journal.listing import DELETED_TYPE
+from actorkit.journal.archive.index import without_mark
+from actorkit.journal.checks import STARTS_MAX_BYTES
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.protocols import EventPage, Recorded, StoredEvent, StreamStart
-from actorkit.journal.sqlite.statements import KEYS_AT_ONCE
+from actorkit.journal.records import (
+    DELETED_TYPE,
+    OUTCOME_MAX_BYTES,
+    UNDECIDED,
+    AskedKey,
+    EventPage,
+    Recorded,
+    ScannedStream,
+    Skimmed,
+    StoredEvent,
+    StreamStart,
+)
+from actorkit.journal.sqlite.database import SqliteDatabase
+from actorkit.journal.sqlite.statements import KEYS_AT_ONCE, look_up
 
-__all__ = [
-    "COUNT_KEYS",
-    "FIND_KEY",
-    "FIND_KEYS",
-    "IS_DELETED",
-    "READ_EVENTS",
-    "READ_LARGE",
-    "READ_LOG",
-    "READ_LOGS",
-    "READ_STARTS",
-    "READ_STREAM",
-    "RECENT_KEYS",
-    "SCAN_STREAMS",
-    "SKIM_EVENTS",
-    "outcomes_of",
-    "page_of",
-    "records_of",
-    "skimmed",
-    "starts_of",
-]
-
+__all__ = ["IS_DELETED", "MARK", "READ_EVENTS", "SqliteLog", "page_of", "starts_of"]
 
 _RANGE = "record.stream = start.stream AND sequence BETWEEN first AND first + ?3 - 1"
 READ_EVENTS = f"""
@@ -61,13 +56,13 @@ READ_EVENTS = f"""
     SELECT head, max(time_us), json_group_array(sequence), json_group_array(type), json_group_array(version),
         group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
     FROM page CROSS JOIN record ON record.stream = page.stream AND sequence BETWEEN first AND last"""  # noqa: S608
-"""The events of stream ?1 after ?2: at most ?3, and no more than fit in ?4 bytes unless the first alone does not.
+"""Reads the events of stream ?1 after sequence ?2: at most ?3 events and ?4 bytes, but always at least one event.
 
-Lengths are written as ``struct`` has them (``54s54s60s``). ``group_concat`` takes a blob for text of the database's
-encoding, which is UTF-8, and so leaves its bytes alone; that they are all there is checked against the lengths.
+The payload lengths form a ``struct`` format, such as ``54s54s60s``. ``group_concat`` treats a blob as text in the
+database's encoding, UTF-8, and so keeps its bytes unchanged. ``page_of`` checks the result against the lengths.
 """
 
-READ_STARTS = """
+_READ_STARTS = """
     WITH wanted(n, name) AS (VALUES {wanted}),
     start(n, stream, snapshot, keyed, head) AS MATERIALIZED (
         SELECT n, stream.id, EXISTS (SELECT 1 FROM snapshot WHERE snapshot.stream = wanted.name),
@@ -83,10 +78,10 @@ READ_STARTS = """
         json_group_array(json_array(n, sequence, time_us, type, version)),
         group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
     FROM event CROSS JOIN record USING (row) WHERE total <= ?"""
-"""The first events of many streams, as far as they fit into so many bytes."""
+"""Reads the first events of many streams that have no snapshot, up to a total size in bytes."""
 
 _IS_SMALL = "length(payload) + length(metadata) + coalesce(length(outcome), 0) <= 4096"
-READ_LOGS = f"""
+_READ_LOGS = f"""
     WITH wanted(n, first, last) AS (VALUES {{wanted}})
     SELECT json_group_array(log >> {POSITION_BITS}), json_group_array(log & {POSITION_MASK}), json_group_array(name),
         json_group_array(coalesce(sequence, 0)), json_group_array(type), json_group_array(version),
@@ -95,26 +90,31 @@ READ_LOGS = f"""
         CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
     FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
     WHERE {_IS_SMALL}"""  # noqa: S608 - our own constants
-"""The small records in ranges of the logs. With large ones it could be more than SQLite puts into a row."""
+"""Reads the small records in ranges of the logs as one row. Large records could exceed SQLite's limit for a row."""
 
 _RECORD = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
     coalesce(record.sequence, 0), record.type, record.version, record.payload, record.time_us, record.epoch,
     record.metadata, record.key, record.outcome FROM record JOIN stream ON stream.id = record.stream"""  # noqa: S608
 
-READ_STREAM = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, sequence, type, version, payload, time_us,
+_READ_STREAM = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, sequence, type, version, payload, time_us,
     epoch, metadata, key, outcome FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?1) AND sequence > ?2 ORDER BY sequence LIMIT ?3"""  # noqa: S608
 
-READ_LOG = f"{_RECORD} WHERE record.log > ? AND record.log <= ? ORDER BY record.log LIMIT ?"
+_READ_LOG = f"{_RECORD} WHERE record.log > ? AND record.log <= ? ORDER BY record.log LIMIT ?"
 
-READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} WHERE row IN (
+_READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} WHERE row IN (
     SELECT row FROM wanted CROSS JOIN record ON log > first AND log <= last WHERE NOT {_IS_SMALL})"""  # noqa: S608
 
 _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key IS NOT NULL AND record.time_us >= ?"
 
-FIND_KEY = f"{_RECORD} WHERE {_KEYED} AND record.key = ? ORDER BY record.row DESC LIMIT 1"
+MARK = "FROM meta WHERE name = 'feature:archive'"
+"""Selects one row if the journal has an archive. Each look-up of keys includes it; see ``without_mark``."""
+_NULLS = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
 
-FIND_KEYS = f"""
+_NEWEST_WITH_KEY = f"{_RECORD} WHERE {_KEYED} AND record.key = ? ORDER BY record.row DESC LIMIT 1"
+_FIND_KEY = f"SELECT * FROM ({_NEWEST_WITH_KEY}) UNION ALL SELECT {_NULLS} {MARK}"  # noqa: S608
+
+_FIND_KEYS = f"""
     WITH wanted(n, name, key, since_us) AS (VALUES {{wanted}})
     SELECT json_group_array(
         json_array(n, CASE WHEN length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE hex(outcome) END))
@@ -122,22 +122,23 @@ FIND_KEYS = f"""
         SELECT row FROM record INDEXED BY record_key
         WHERE stream = (SELECT id FROM stream WHERE name = wanted.name) AND key = wanted.key
             AND time_us >= wanted.since_us ORDER BY row DESC LIMIT 1)
-    WHERE outcome IS NOT NULL"""  # noqa: S608 - our own constant
-"""The outcomes of the keys that are stored. A large one is empty."""
+    WHERE outcome IS NOT NULL UNION ALL SELECT NULL {MARK}"""  # noqa: S608 - our own constant
+"""Reads the stored outcome of each idempotency key. An outcome above ``OUTCOME_MAX_BYTES`` is returned empty."""
 
-SKIM_EVENTS = """SELECT json_group_array(time_us), CAST(group_concat(metadata, '') AS BLOB) FROM record
+_SKIM_EVENTS = """SELECT json_group_array(time_us), CAST(group_concat(metadata, '') AS BLOB) FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?) AND sequence BETWEEN ? AND ?"""
 
-RECENT_KEYS = f"{_RECORD} WHERE {_KEYED} ORDER BY record.time_us DESC, record.row DESC LIMIT ?"
+_NEWEST_KEYED = f"{_RECORD} WHERE {_KEYED} ORDER BY record.time_us DESC, record.row DESC LIMIT ?"
+_RECENT_KEYS = f"SELECT * FROM ({_NEWEST_KEYED}) UNION ALL SELECT {_NULLS} {MARK}"  # noqa: S608
 
-COUNT_KEYS = f"SELECT count(*) FROM record WHERE {_KEYED}"  # noqa: S608 - our own constants
+_COUNT_KEYS = f"SELECT count(*) FROM record WHERE {_KEYED} UNION ALL SELECT NULL {MARK}"  # noqa: S608 - our own constants
 
 _NEWEST_TYPE = (
     "(SELECT type FROM record WHERE record.stream = stream.id AND sequence > 0 ORDER BY sequence DESC LIMIT 1)"
 )
 IS_DELETED = f"{_NEWEST_TYPE} IS '{DELETED_TYPE}'"
 
-SCAN_STREAMS = f"""
+_SCAN_STREAMS = f"""
     SELECT name, {IS_DELETED}, EXISTS (SELECT 1 FROM record WHERE record.stream = stream.id AND sequence IS NULL)
         AND coalesce({_NEWEST_TYPE} = '{DELETED_TYPE}', 1)
     FROM stream WHERE name >= ?1 AND name < ?2 AND name <> ?3 ORDER BY name LIMIT ?4"""  # noqa: S608 - our own constant
@@ -150,18 +151,88 @@ _events = msgspec.json.Decoder(list[tuple[int, int, int, str, int]]).decode
 _outcomes = msgspec.json.Decoder(list[tuple[int, str]]).decode
 
 
-def outcomes_of(row: Sequence[Any]) -> list[tuple[int, bytes]]:
-    """The outcomes that ``FIND_KEYS`` gives, each with the number of its key."""
-    return [(n, bytes.fromhex(outcome)) for n, outcome in _outcomes(row[0])]
+class SqliteLog:
+    """The ``DatabaseLog`` and the ``StreamScan`` of a SQLite store. It never reads the archive."""
 
+    def __init__(self, database: SqliteDatabase) -> None:
+        self._database = database
 
-def skimmed(rows: Sequence[Sequence[Any]]) -> Skimmed:
-    """The result of ``SKIM_EVENTS``."""
-    return Skimmed(_integers(rows[0][0]), rows[0][1] or b"") if rows else Skimmed([], b"")
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        rows = await self._database.read(_READ_STREAM, (stream, after, max(limit, 0)))
+        return list(starmap(Recorded, rows))
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        rows = await self._database.read(
+            READ_EVENTS, (stream, after, max(limit, 0), self._database.settings.replay_max_bytes)
+        )
+        return page_of(stream, rows)
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        start = shard << POSITION_BITS
+        rows = await self._database.read(_READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
+        return list(starmap(Recorded, rows))
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
+        keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
+        records: list[Recorded] = []
+        for _, statement, parameters in look_up(_READ_LOGS, keys):
+            records += _records_of((await self._database.read(statement, tuple(parameters)))[0])
+        if len(records) < sum(max(last - first, 0) for first, last in keys):
+            # The missing records are large, archived, removed, or not stored yet.
+            for _, statement, parameters in look_up(_READ_LARGE, keys):
+                records += starmap(Recorded, await self._database.read(statement, tuple(parameters)))
+        return sorted(records, key=attrgetter("shard", "position"))
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        starts: list[StreamStart] = []
+        left_bytes = STARTS_MAX_BYTES
+        for first, statement, parameters in look_up(_READ_STARTS, [(stream,) for stream in streams]):
+            rows = await self._database.read(statement, (*parameters, max(limit, 0), left_bytes))
+            some, size = starts_of(streams[first:], rows)
+            starts += some
+            left_bytes -= size
+        return starts
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        # "0" is the character after "/", so this is the range of all names that begin with "type/".
+        rows = await self._database.read(_SCAN_STREAMS, (max(f"{type}/", after), f"{type}0", after, max(limit, 0)))
+        return [ScannedStream(name, bool(is_deleted), bool(has_leftovers)) for name, is_deleted, has_leftovers in rows]
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        rows = await self._database.read(_SKIM_EVENTS, (stream, first, last))
+        return Skimmed(_integers(rows[0][0]), rows[0][1] or b"") if rows else Skimmed([], b"")
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> tuple[Recorded | None, bool]:
+        rows, has_archive = without_mark(await self._database.read(_FIND_KEY, (stream, since_us, key)))
+        found = Recorded(*rows[0]) if rows else None
+        return found, has_archive
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]:
+        found: list[bytes | None] = [None] * len(asked)
+        has_archive = False
+        for first, statement, parameters in look_up(_FIND_KEYS, asked):
+            rows, has_archive = without_mark(await self._database.read(statement, tuple(parameters)))
+            if not rows:
+                # One of the names is not valid Unicode, so the statement has not run.
+                return [UNDECIDED] * len(asked), False
+            for n, outcome in _outcomes(rows[0][0]):
+                found[first + n] = bytes.fromhex(outcome)
+        return found, has_archive
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:
+        rows, has_archive = without_mark(await self._database.read(_RECENT_KEYS, (stream, since_us, limit)))
+        found = [Recorded(*row) for row in rows]
+        return found, has_archive
+
+    async def count_keys(self, stream: str, *, since_us: int) -> tuple[int, bool]:
+        rows, has_archive = without_mark(await self._database.read(_COUNT_KEYS, (stream, since_us)))
+        found: int = rows[0][0] if rows else 0
+        return found, has_archive
 
 
 def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
-    """The page that ``READ_EVENTS`` gives. Raises ``JournalCorrupt`` where its columns contradict each other."""
+    """Decode the result of ``READ_EVENTS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
     if not rows or rows[0][0] is None:
         return EventPage.of(())
     head, time_us, sequences_json, types_json, versions_json, lengths, content = rows[0]
@@ -180,15 +251,15 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     else:
         kinds = list(zip(types, versions, strict=True))
     if sequences != sorted(sequences):
-        # SQLite does not promise the order in which it puts things together.
+        # SQLite does not guarantee the order of the values in an aggregate.
         order = sorted(range(count), key=sequences.__getitem__)
         sequences, kinds = sorted(sequences), [kinds[number] for number in order]
         payloads = [payloads[number] for number in order]
     return EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head)
 
 
-def records_of(row: Sequence[Any]) -> list[Recorded]:
-    """The records that ``READ_LOGS`` gives. Raises ``JournalCorrupt`` where its columns contradict each other."""
+def _records_of(row: Sequence[Any]) -> list[Recorded]:
+    """Decode the result of ``_READ_LOGS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
     *heads, times, epochs, keys, missing = map(msgspec.json.decode, row[:-2])
     try:
         parts = struct.Struct(f"<{row[-2] or ''}").unpack(row[-1] or b"")
@@ -202,7 +273,7 @@ def records_of(row: Sequence[Any]) -> list[Recorded]:
 
 
 def starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[list[StreamStart], int]:
-    """Returns the starts of the streams that ``READ_STARTS`` was asked for, and the bytes of payload that they have."""
+    """Decode the result of ``_READ_STARTS``. Return the first events of each stream, and their total size in bytes."""
     starts = [_NEW] * min(len(streams), KEYS_AT_ONCE)
     known, events, lengths, content = rows[0]
     try:

@@ -1,0 +1,220 @@
+"""Reads of the journal that include archived records. Both SQL engines use this code.
+
+Every read starts with the database's answer, and consults the archive's index only if a record may be missing. The
+order matters: a segment is listed before its rows are deleted, so a record that the first read missed is in the index
+by the time of the second.
+
+A stream can be read in three ways, which differ only if some of the wanted events are archived:
+
+- the store's own reads go through ``ArchivedLog``, and load those events;
+- ``parts_of(store).recent`` is the engine's ``DatabaseLog``, and leaves them out;
+- ``without_archive(store)`` raises ``NeedsArchive``, so that the caller can repeat its work in a separate queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from typing import Final, Protocol
+
+from actorkit.journal.archive.index import Block
+from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.parts import EventReader, parts_of
+from actorkit.journal.positions import POSITION_MASK
+from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, Recorded, Skimmed, StreamStart
+
+__all__ = ["ArchivedLog", "DatabaseLog", "NeedsArchive", "without_archive"]
+
+_PAGE_MAX_BYTES: Final = 4 << 20
+
+
+class NeedsArchive(Exception):
+    """A read through ``without_archive`` needs events that are only in the archive."""
+
+
+class DatabaseLog(EventReader, Protocol):
+    """The reads of ``Log`` and ``BulkReads``, limited to the records that are in one engine's database.
+
+    Each look-up of idempotency keys also returns whether the journal has an archive. ``without_mark`` explains why.
+    """
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]: ...
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]: ...
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]: ...
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed: ...
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> tuple[Recorded | None, bool]: ...
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]: ...
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]: ...
+
+    async def count_keys(self, stream: str, *, since_us: int) -> tuple[int, bool]: ...
+
+
+class ArchivedLog:
+    """The ``Log`` and ``BulkReads`` of a SQL store. It completes the database's answers with archived records."""
+
+    def __init__(self, database: DatabaseLog, archive: ArchiveReader) -> None:
+        self._database = database
+        self._archive = archive
+        self._index = archive.index
+
+    # ------------------------------------------------------------------------------------------------------ streams
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        found = await self._database.read_stream(stream, after=after, limit=limit)
+        if _records_follow(found, after):
+            return found
+        archived = await self._archive.events_after(stream, after, limit)
+        last = archived[-1].sequence if archived else 0
+        return (archived + [record for record in found if record.sequence > last])[:limit]
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        found = await self._database.read_events(stream, after=after, limit=limit)
+        if _page_follows(found, after):
+            return found
+        archived = await self._archive.events_after(stream, after, limit, max_bytes=_PAGE_MAX_BYTES)
+        if not archived:
+            return found
+        return EventPage.of([(e.sequence, e.type, e.version, e.payload, e.time_us) for e in archived], more=True)
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        """Return no events for a stream whose first events are missing, so that no other stream waits for it."""
+        return [
+            each if not each.events or _page_follows(each.events, 0) else StreamStart(None, each.keyed)
+            for each in await self._database.read_starts(streams, limit=limit)
+        ]
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        return await self._database.skim_events(stream, first=first, last=last)
+
+    # --------------------------------------------------------------------------------------------------------- logs
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        found, after = await self._database.read_log(shard, after=after, limit=limit), max(after, 0)
+        is_whole = limit <= 0 or (len(found) == limit and found[-1].position == after + limit)
+        if is_whole or not await self._index.is_used():
+            return found
+        return (await self._archive.complete_log(found, shard, after, POSITION_MASK, limit))[:limit]
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        found = await self._database.read_logs(ranges)
+        wanted = {shard: max(until - max(after, 0), 0) for shard, (after, until) in ranges.items()}
+        if len(found) == sum(wanted.values()) or not await self._index.is_used():
+            return found
+        by_shard: dict[int, list[Recorded]] = {shard: [] for shard in sorted(ranges)}
+        for record in found:
+            by_shard[record.shard].append(record)
+        records: list[Recorded] = []
+        for shard, some in by_shard.items():
+            after, until = ranges[shard]
+            if len(some) == wanted[shard]:
+                records += some
+            else:
+                records += await self._archive.complete_log(some, shard, max(after, 0), until, wanted[shard])
+        return records
+
+    # --------------------------------------------------------------------------------------------------------- keys
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
+        found, has_archive = await self._database.find_key(stream, key, since_us=since_us)
+        if not has_archive:
+            return found
+        after = 0 if found is None else found.position
+        blocks = await self._index.keyed_blocks(stream, since_us=since_us, after=after, fingerprint=fingerprint(key))
+        for block in blocks:
+            for record in reversed(await self._keyed_in(stream, block, since_us)):
+                if record.key == key and record.position > after:
+                    return record
+        return found
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        """Answer ``UNDECIDED`` for each key whose fingerprint is in the archive's index. This reads no segment."""
+        found, has_archive = await self._database.find_keys(asked)
+        if not has_archive:
+            return found
+        by_stream: dict[tuple[str, int], dict[int, list[int]]] = {}
+        for n, (stream, key, since_us) in enumerate(asked):
+            wanted = by_stream.setdefault((stream, since_us), {})
+            wanted.setdefault(memoryview(fingerprint(key)).cast("I")[0], []).append(n)
+        groups = list(by_stream.values())
+        for group, fingerprints in await self._index.fingerprints(list(by_stream)):
+            for match in set(groups[group]).intersection(memoryview(fingerprints).cast("I")):
+                for n in groups[group][match]:
+                    found[n] = UNDECIDED
+        return found
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
+        found, has_archive = await self._database.recent_keys(stream, since_us=since_us, limit=limit)
+        if not has_archive:
+            return found
+        records, count = {record.position: record for record in found}, 0
+        for block in await self._keyed_blocks(stream, since_us):
+            if count >= limit:
+                break
+            keyed = await self._keyed_in(stream, block, since_us)
+            records |= {record.position: record for record in keyed}
+            count += len(keyed)
+        return sorted(records.values(), key=attrgetter("time_us", "position"), reverse=True)[: max(limit, 0)]
+
+    async def count_keys(self, stream: str, *, since_us: int) -> int:
+        found, has_archive = await self._database.count_keys(stream, since_us=since_us)
+        if not has_archive or not await self._keyed_blocks(stream, since_us):
+            return found
+        # A record may be in both places, so positions are counted. The index is read again, after the database.
+        positions = set(await self._index.keyed_positions(stream, since_us=since_us))
+        for block in await self._keyed_blocks(stream, since_us):
+            positions.update(record.position for record in await self._keyed_in(stream, block, since_us))
+        return len(positions)
+
+    async def _keyed_blocks(self, stream: str, since_us: int) -> list[Block]:
+        return await self._index.keyed_blocks(stream, since_us=since_us, after=0, fingerprint=b"")
+
+    async def _keyed_in(self, stream: str, block: Block, since_us: int) -> list[Recorded]:
+        records = await self._archive.records_in(stream, block)
+        return [each for each in records if each.key is not None and each.time_us >= since_us]
+
+
+def without_archive(store: object) -> EventReader:
+    """Return reads of the store's streams that raise ``NeedsArchive`` instead of loading archived events.
+
+    If a subclass or a proxy overrides the store's reads, they are used as they are, and may wait for the archive.
+    """
+    parts = parts_of(store)
+    archive = parts.archive
+    return parts.log if archive is None else _WithoutArchive(parts.recent, archive)
+
+
+class _WithoutArchive:
+    """Reads streams from the database, and raises ``NeedsArchive`` if the archive has events that the result lacks."""
+
+    def __init__(self, database: EventReader, archive: ArchiveReader) -> None:
+        self._database = database
+        self._archive = archive
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        found = await self._database.read_stream(stream, after=after, limit=limit)
+        if not _records_follow(found, after) and await self._archive.has_events_after(stream, after):
+            raise NeedsArchive
+        return found
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        found = await self._database.read_events(stream, after=after, limit=limit)
+        if not _page_follows(found, after) and await self._archive.has_events_after(stream, after):
+            raise NeedsArchive
+        return found
+
+
+def _records_follow(records: Sequence[Recorded], after: int) -> bool:
+    """Return True if no event is missing between sequence ``after`` and the last of the records."""
+    return not records or records[-1].sequence == max(after, 0) + len(records)
+
+
+def _page_follows(page: EventPage, after: int) -> bool:
+    """Return True if no event is missing between sequence ``after`` and the end of the page."""
+    return not page.sequences or page.sequences[-1] == max(after, 0) + len(page.sequences)

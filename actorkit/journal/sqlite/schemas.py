@@ -1,0 +1,60 @@
+"""Event schemas (table ``form``), the program releases that wrote them, and the feature marks, in SQLite.
+
+``actorkit.journal.features`` explains the marks. For the journal's own tables, see ``migrations``.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from itertools import starmap
+
+from actorkit.journal.features import FEATURES_OFFSET, FeatureMarker, Heartbeats, check_stopped, features_in, meta_name
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import EventForm, Feature, StoredForms
+from actorkit.journal.sqlite.database import SqliteDatabase
+
+__all__ = ["SqliteSchemas"]
+
+
+class SqliteSchemas:
+    """The ``Schemas`` of a SQLite store. ``store`` supplies the members and the generation, for feature marks."""
+
+    def __init__(self, database: SqliteDatabase, store: Store) -> None:
+        self._database = database
+        self._store = store
+        self._marker = FeatureMarker(store, self._mark)
+
+    async def read_schemas(self) -> StoredForms:
+        schemas = await self._database.read("SELECT type, event, version, form, release FROM form", ())
+        releases = await self._database.read("SELECT digest, number FROM release", ())
+        return StoredForms(list(starmap(EventForm, schemas)), dict(releases))
+
+    async def register_release(self, digest: str) -> int:
+        def register(db: sqlite3.Connection) -> int:
+            db.execute("INSERT OR IGNORE INTO release(digest) VALUES (?)", (digest,))
+            number: int = db.execute("SELECT number FROM release WHERE digest = ?", (digest,)).fetchone()[0]
+            return number
+
+        return await self._database.write(register)
+
+    async def forget_schemas(self, type: str, event: str | None = None) -> int:
+        statement = "DELETE FROM form WHERE type = ?1 AND (?2 IS NULL OR event = ?2)"
+        return await self._database.write(lambda db: db.execute(statement, (type, event)).rowcount)
+
+    async def features(self) -> frozenset[Feature]:
+        rows = await self._database.read("SELECT name FROM meta", ())
+        return features_in(str(self._database.file), (name for (name,) in rows))
+
+    async def use_feature(self, feature: Feature) -> None:
+        await self._marker.use(feature, self._store.generation)
+
+    async def _mark(self, feature: Feature, stopped: Heartbeats) -> None:
+        files = self._database.require_writer().member_files
+
+        def mark(db: sqlite3.Connection) -> None:
+            members = db.execute("SELECT member, beats, record FROM member").fetchall()
+            check_stopped(feature, [row for row in members if not files.has_died(row[0])], stopped)
+            db.execute("INSERT OR IGNORE INTO meta VALUES (?, 1)", (meta_name(feature),))
+            db.execute("UPDATE meta SET value = value + ?1 WHERE name = 'schema' AND value < ?1", (FEATURES_OFFSET,))
+
+        await self._database.write(mark)
