@@ -163,8 +163,8 @@ class Unordered(Routing):
 class Forgetful(Routing):
     """What goes out again claims to go out for the first time."""
 
-    def _take_back(self, node: str, numbers: Any, acted: Any) -> Any:
-        return super()._take_back(node, numbers, ())
+    def _requeue(self, node: str, numbers: Any, acted: Any) -> Any:
+        return super()._requeue(node, numbers, ())
 
 
 def found(seeds: Collection[int], **more: Any) -> str:
