@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import ast
 import configparser
+import re
 from collections.abc import Iterator
 from pathlib import Path
-
-import pytest
 
 PROJECT = Path(__file__).parents[2]
 
@@ -32,13 +31,13 @@ def test_protocol_logic_calls_nothing_impure() -> None:
 
 
 DOCUMENTED = {"_getframe", "_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task"}
-"""Names of the standard library that are for everybody, whatever they look like."""
+"""Names of the standard library that are public despite their underscore."""
 MAY_BE_DERIVED_FROM = {"ClientWebSocketResponse"}
-"""Of aiohttp, aiosqlite and asyncpg: there is a parameter for such a class."""
+"""Classes of aiohttp, aiosqlite and asyncpg that their library offers for subclassing."""
 
 
 def private_names(module: ast.Module) -> Iterator[str]:
-    """Names with one underscore that are asked of something other than ``self``, ``cls`` or a module of our own."""
+    """Yield the names with one underscore that are imported from a library, or given to ``getattr`` and the like."""
     for node in ast.walk(module):
         name = ""
         if isinstance(node, ast.ImportFrom) and (node.module or "").split(".")[0] not in ("actorkit", "examples"):
@@ -50,31 +49,45 @@ def private_names(module: ast.Module) -> Iterator[str]:
             yield f"line {node.lineno}: {name}"
 
 
-SOURCES = [path for part in ("actorkit", "examples") for path in sorted((PROJECT / part).rglob("*.py"))]
+def sources(pattern: str) -> Iterator[tuple[Path, str]]:
+    """Yield the name and text of each source file that contains ``pattern``. Parsing all files would take seconds."""
+    for part in ("actorkit", "examples"):
+        for path in sorted((PROJECT / part).rglob("*.py")):
+            if re.search(pattern, text := path.read_text()):
+                yield path.relative_to(PROJECT), text
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(PROJECT)))
-def test_no_private_name_of_a_library_is_used(path: Path) -> None:
-    source = path.read_text()
-    # Attributes are looked at by ruff (SLF001), but for lines that are excepted from it.
-    excepted = [
-        line for line in source.splitlines() if "SLF001" in line and not any(name in line for name in DOCUMENTED)
+def test_no_private_name_of_a_library_is_used() -> None:
+    found = [
+        f"{path}, {name}"
+        for path, text in sources(r"""["']_[^_]|import (\([^)]*|.*)\b_[^_]""")
+        for name in private_names(ast.parse(text))
     ]
-    assert [*private_names(ast.parse(source)), *excepted] == []
+    # Ruff checks attributes (SLF001), except on lines that switch the rule off.
+    found += [
+        f"{path}: {line.strip()}"
+        for path, text in sources("SLF001")
+        for line in text.splitlines()
+        if "SLF001" in line and not any(name in line for name in DOCUMENTED)
+    ]
+    assert found == []
 
 
 def test_no_protocol_or_parser_of_a_library_is_derived_from() -> None:
-    for path in SOURCES:
-        imported = {
+    found = []
+    for path, text in sources(r"aiohttp|aiosqlite|asyncpg|\bweb\."):
+        nodes = list(ast.walk(ast.parse(text)))
+        imported = {"aiohttp", "web"} | {
             alias.asname or alias.name
-            for node in ast.walk(ast.parse(path.read_text()))
+            for node in nodes
             if isinstance(node, ast.ImportFrom)
             and (node.module or "").split(".")[0] in ("aiohttp", "aiosqlite", "asyncpg")
             for alias in node.names
-        } | {"aiohttp", "web"}
-        for node in ast.walk(ast.parse(path.read_text())):
-            for base in node.bases if isinstance(node, ast.ClassDef) else ():
-                text = ast.unparse(base)
-                assert text.split(".")[0] not in imported or text.split(".")[-1] in MAY_BE_DERIVED_FROM, (
-                    f"{path}: {text}"
-                )
+        }
+        bases = [ast.unparse(base) for node in nodes if isinstance(node, ast.ClassDef) for base in node.bases]
+        found += [
+            f"{path}: {base}"
+            for base in bases
+            if base.split(".")[0] in imported and base.split(".")[-1] not in MAY_BE_DERIVED_FROM
+        ]
+    assert found == []

@@ -6,20 +6,20 @@ import ast
 import importlib
 import inspect
 import pkgutil
+from collections import Counter
 from pathlib import Path
 from types import ModuleType
 
-import pytest
-
 import actorkit
 
-FOUND = list(pkgutil.walk_packages(actorkit.__path__, "actorkit."))
-MODULES = ["actorkit", *(found.name for found in FOUND)]
-PACKAGES = ["actorkit", *(found.name for found in FOUND if found.ispkg)]
+
+def modules() -> list[ModuleType]:
+    found = pkgutil.walk_packages(actorkit.__path__, "actorkit.")
+    return [actorkit, *(importlib.import_module(each.name) for each in found)]
 
 
-def exported(name: str) -> list[str]:
-    return list(vars(importlib.import_module(name)).get("__all__", []))
+def exported(module: ModuleType) -> list[str]:
+    return list(vars(module).get("__all__", []))
 
 
 def source(module: ModuleType) -> ast.Module:
@@ -43,23 +43,26 @@ def documented(module: ModuleType, name: str) -> bool:
     return False
 
 
-@pytest.mark.parametrize("name", MODULES)
-def test_every_exported_name_exists(name: str) -> None:
-    names = exported(name)
-    assert [each for each in names if not hasattr(importlib.import_module(name), each)] == []
-    assert len(set(names)) == len(names)
+def test_every_exported_name_exists_and_is_listed_once() -> None:
+    wrong = [
+        f"{module.__name__}.{name}"
+        for module in modules()
+        for name, count in Counter(exported(module)).items()
+        if count > 1 or not hasattr(module, name)
+    ]
+    assert wrong == []
 
 
-@pytest.mark.parametrize("name", PACKAGES)
-def test_every_public_name_of_a_package_is_documented(name: str) -> None:
-    assert [each for each in exported(name) if not documented(importlib.import_module(name), each)] == []
+def test_every_public_name_of_a_package_is_documented() -> None:
+    packages = [module for module in modules() if hasattr(module, "__path__")]
+    assert [
+        f"{each.__name__}.{name}" for each in packages for name in exported(each) if not documented(each, name)
+    ] == []
 
 
-@pytest.mark.parametrize("name", MODULES)
-def test_every_module_says_what_it_is_for(name: str) -> None:
-    module = importlib.import_module(name)
-    assert (module.__doc__ or "").strip() or not source(module).body
+def test_every_module_says_what_it_is_for() -> None:
+    assert [module.__name__ for module in modules() if not (module.__doc__ or "").strip() and source(module).body] == []
 
 
 def test_the_package_exports_what_a_user_begins_with() -> None:
-    assert {"ActorSystem", "PersistentActor", "Rejected", "command", "query"} <= set(exported("actorkit"))
+    assert {"ActorSystem", "PersistentActor", "Rejected", "command", "query"} <= set(exported(actorkit))
