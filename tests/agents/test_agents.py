@@ -1,97 +1,25 @@
 """Pydantic AI agents in workflows, on scripted models."""
 
 import asyncio
-import json
 import threading
 from datetime import timedelta
 
 import pytest
 from pydantic import BaseModel
-from pydantic_ai import (
-    Agent,
-    DeferredToolResults,
-    ModelMessagesTypeAdapter,
-    ModelResponse,
-    ModelRetry,
-    RunContext,
-    TextPart,
-    ToolCallPart,
-    UsageLimits,
-)
+from pydantic_ai import Agent, DeferredToolResults, ModelMessagesTypeAdapter, ModelRetry, RunContext, UsageLimits
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError, ModelRateLimitError, UsageLimitExceeded
 from pydantic_ai.models.fallback import FallbackModel
-from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.models.function import FunctionModel
 
-from actorkit import (
-    ActorSystem,
-    Rejected,
-    Run,
-    RunCancelled,
-    StepFailed,
-    current_run,
-    dependency,
-    publish,
-    step_key,
-    workflow,
-)
-from actorkit.pydantic_ai import AgentFailed, Answer, Durable, publish_text, record_messages
+from actorkit import ActorSystem, Rejected, RunCancelled, StepFailed, current_run, dependency, publish, step_key
+from actorkit.pydantic_ai import AgentFailed, Answer, Durable, record_messages
 from actorkit.testing import killed_everywhere, to
+from tests.agents.kit import agent_of, any_run, model
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back
 from tests.workflow.test_channels import read
 
 __all__ = ["no_effects"]
-
-body = None
-
-
-@workflow(name="agents-any")
-async def any_run(run: Run) -> str:
-    return await body(run)
-
-
-@pytest.fixture
-def runs(monkeypatch):
-    """Sets the workflow's function: a function, or an agent to run."""
-
-    def runs(function):
-        async def run_agent(_):
-            return (await function.run("hi")).output
-
-        monkeypatch.setitem(globals(), "body", run_agent if isinstance(function, Agent) else function)
-        return function
-
-    return runs
-
-
-def model(*calls, errors=(), name="m"):
-    """Raises the errors, calls the tools one per response, and then answers with the last message that it got."""
-    errors = list(errors)
-
-    async def respond(messages, info):
-        turn = sum(isinstance(message, ModelResponse) for message in messages)
-        effects.append(f"{name} {turn}")
-        if errors:
-            raise errors.pop(0)
-        if turn < len(calls):
-            return ModelResponse([ToolCallPart(*calls[turn], tool_call_id=f"call-{turn}")])
-        return ModelResponse([TextPart(f"{name} says {messages[-1].parts[-1].content}")])
-
-    async def stream(messages, info):
-        (part,) = (await respond(messages, info)).parts
-        if isinstance(part, ToolCallPart):
-            yield {0: DeltaToolCall(part.tool_name, json.dumps(part.args or {}), tool_call_id=part.tool_call_id)}
-        else:
-            for word in part.content.split():
-                yield f"{word} "
-                await asyncio.sleep(1)
-
-    return FunctionModel(respond, stream_function=stream, model_name=name)
-
-
-def agent_of(model, *capabilities, stream=False, attempts=5, **options):
-    durable = Durable(event_stream_handler=publish_text if stream else None, attempts=attempts)
-    return Agent(model, name="a", capabilities=[*capabilities, durable], **options)
 
 
 @dependency

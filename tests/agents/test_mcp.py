@@ -8,10 +8,10 @@ from pydantic_ai import Agent
 
 from actorkit import ActorSystem
 from actorkit.pydantic_ai import Durable
-from tests.agents.test_agents import any_run, model, runs
+from tests.agents.kit import any_run, model
 from tests.workflow.kit import Approval, effects, no_effects, reaches
 
-__all__ = ["no_effects", "runs"]
+__all__ = ["no_effects"]
 
 pytestmark = pytest.mark.slow
 

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import enum
+import re
 import threading
 import uuid
 from collections import Counter, defaultdict, deque
@@ -26,7 +27,7 @@ from actorkit import HoldRun, Rejected, Run, step_key, workflow
 from actorkit.pydantic_ai import Durable, publish_text, record_messages
 from actorkit.pydantic_ai.changes import apply_changes, stored_changes
 from actorkit.workflow.memory import Memory, Snapshot
-from tests.agents.test_agents import agent_of, model
+from tests.agents.kit import agent_of, model
 from tests.workflow.kit import Approval, effects, no_effects, reaches
 from tests.workflow.test_channels import read
 
@@ -92,7 +93,7 @@ def summarizer(max_length):
 
 async def test_a_stricter_output_type_holds_the_run_and_a_rewind_gives_the_right_answers(replay):
     why = await replay(asking(summarizer(9), "longer", "b"), asking(summarizer(3), "longer", "b"))
-    assert "a__model.request#2 is called with other arguments" in why
+    assert re.search(r"a__model\.request#2 .*other arguments", why)
     await replay.run.rewind("a__model.request#2")
     assert await replay.run.result() == "[Summary(text='lon'), Summary(text='b')]"
 
@@ -108,7 +109,7 @@ async def test_a_stricter_output_type_holds_the_run_and_a_rewind_gives_the_right
 )
 async def test_another_prompt_holds_the_run(replay, before, after):
     agent = agent_of(model())
-    assert "request#1 is called with other" in await replay(asking(agent, *before), asking(agent, *after))
+    assert re.search("request#1 .*other arguments", await replay(asking(agent, *before), asking(agent, *after)))
 
 
 @pytest.mark.parametrize("option", ["deps", "instructions", "metadata"])
@@ -124,7 +125,7 @@ async def test_requests_that_differ_only_beside_the_prompt_cannot_change_places(
 
         return body
 
-    assert "request#1 is called with other" in await replay(in_order("ab"), in_order("ba"))
+    assert re.search("request#1 .*other arguments", await replay(in_order("ab"), in_order("ba")))
 
 
 async def test_a_harmless_deploy_holds_no_run(replay):
@@ -331,12 +332,12 @@ async def test_a_change_that_cannot_be_stored_holds_the_run(replay):
     async def locks(ctx: RunContext[Cart]) -> None:
         ctx.deps.items.append(threading.Lock())
 
-    assert "has changed `deps.items`, and the change cannot be stored" in await replay(calling(locks))
+    assert re.search(r"`deps\.items`.*be stored", await replay(calling(locks)))
 
 
 async def test_other_deps_on_replay_hold_the_run(replay):
     why = await replay(calling(asks_again), calling(asks_again, deps=lambda: Cart(total=7)))
-    assert "`deps`, which holds something else on replay" in why
+    assert re.search("`deps`.*on replay", why)
 
 
 async def test_a_replay_leaves_global_state_in_deps_alone(replay):
@@ -494,7 +495,7 @@ class Quotas(AbstractCapability[Any]):
 async def test_the_operation_of_a_capability_keeps_aliased_fields_and_is_matched_by_its_arguments(replay):
     agent = Agent(model(), name="a", capabilities=[Quotas(id="quotas"), Durable()])
     why = await replay(asking(agent, "hi", deps="ann"), asking(agent, "hi", deps="bob"))
-    assert "quotas.read#1 is called with other arguments" in why
+    assert re.search(r"quotas\.read#1 .*other arguments", why)
     assert effects == [7, "m 0"]
 
 

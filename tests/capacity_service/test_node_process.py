@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import secrets
+import re
 import signal
 import socket
 import sys
@@ -20,6 +20,7 @@ import pytest
 from click.testing import CliRunner
 
 from actorkit.cli.main import main
+from tests.capacity_service.ports import three_free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -235,7 +236,7 @@ async def test_a_taken_port_for_other_nodes(tmp_path: Path) -> None:
         ended = await run("node", "--http", "127.0.0.1:0", "--remoting", address, cwd=tmp_path)
     assert ended.status != 0
     (line,) = ended.err.splitlines()
-    assert f"{address} for other nodes" in line
+    assert re.search(f"{re.escape(address)}.*other nodes", line)
     assert "in use" in line
 
 
@@ -460,7 +461,7 @@ async def test_a_cluster_ends_with_the_status_of_a_node_that_was_killed(tmp_path
         [node] = psutil.Process(process.pid).children()
         node.kill()
         _, err = await process.communicate()
-    assert "n1 exited with status 137; start it again with: " in err.decode()
+    assert re.search("n1 .*status 137.*again", err.decode())
     assert process.returncode == 128 + signal.SIGKILL
 
 
@@ -491,16 +492,3 @@ async def test_a_cluster_of_three_forms_on_one_machine_and_stops_on_ctrl_c(tmp_p
         if process.returncode is None:
             process.terminate()
             await process.communicate()
-
-
-def three_free_ports() -> int:
-    """The first of three in a row."""
-    while True:
-        first = 10_000 + secrets.randbelow(20_000)
-        try:
-            for port in range(first, first + 3):
-                with socket.create_server(("127.0.0.1", port)):
-                    pass
-        except OSError:
-            continue
-        return first

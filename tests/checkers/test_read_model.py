@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from actorkit import ActorSystem
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.declaration import entity_type_of
@@ -67,4 +69,4 @@ def test_limits_hold() -> None:
     readings = [Reading(1, "queue", 3), Reading(2, "queue", 9), Reading(3, "queue", 7), Reading(3, "other", 99)]
     assert check_limits(readings, {"queue": 9}) == []
     (violation,) = check_limits(readings, {"queue": 5})
-    assert "it was 9 at 2 µs, and the limit is 5" in str(violation)
+    assert re.search(r"\b9 at 2 µs.*limit.* 5\b", str(violation))

@@ -27,11 +27,8 @@ from actorkit.journal.protocols import StoredSnapshot
 from actorkit.journal.urls import journal_from_url
 from actorkit.sharding.settings import ShardingSettings
 from examples.capacity_service.command_line import cli
+from tests.cli.kit import command
 from tests.support.postgres import PostgresServer
-
-
-async def command(*arguments: str) -> Result:
-    return await asyncio.to_thread(CliRunner().invoke, main, arguments)
 
 
 async def test_members_and_shards_are_found_through_the_journal(tmp_path: Path) -> None:
@@ -363,10 +360,10 @@ async def test_snapshots_are_dropped_by_type_or_all(tmp_path: Path) -> None:
 async def test_the_help_says_of_each_command_and_option_what_it_is(group: click.Group) -> None:
     overview = CliRunner().invoke(group, ["--help"]).output
     assert "..." not in overview.partition("Commands:")[2]
-    for name, command in group.commands.items():
+    for name, each in group.commands.items():
         assert name in overview
-        assert command.help
-        for param in command.params:
+        assert each.help
+        for param in each.params:
             if isinstance(param, click.Option):
                 assert param.help, f"{name} {param.opts}"
                 assert param.help.endswith("."), f"{name} {param.opts}"

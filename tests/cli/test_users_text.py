@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, logs
 from actorkit._util.terminal import printable, printable_json
 from actorkit.queries.changes import changes
-from tests.cli.test_running_node import command as actorkit
+from tests.cli.kit import command as actorkit
 from tests.support.waiting import until
 
 HOSTILE = "a\x1b[2J\nb\x9b\u202e"

@@ -26,7 +26,7 @@ from actorkit.queries.values import decoded
 from actorkit.testing.systems import ALONE
 from tests.console.bank import ConAccount
 from tests.console.kit import reaches
-from tests.console.test_pages import Visitor, links
+from tests.console.visitor import Visitor, links
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock
 from tests.support.waiting import until

@@ -30,6 +30,7 @@ from actorkit.projection import Projections
 from actorkit.queries.run_timeline import read_run
 from tests.console.bank import HOSTILE, SCHEDULES, ConAccount, ConTotals, con_buggy, con_order
 from tests.console.kit import fill, reaches
+from tests.console.visitor import Visitor, links
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -82,38 +83,6 @@ async def con_again(run: Run, left: int) -> int:
     return left
 
 
-class Visitor:
-    """A client that keeps cookies and does not follow redirects."""
-
-    def __init__(self, system):
-        self._origin = system.console_url.removesuffix("/console")
-        self._system = system
-        self.cookies = {}
-        self.csrf = ""
-
-    async def get(self, path, headers=None):
-        return await self._request("GET", path, headers, None)
-
-    async def post(self, path, fields=(), headers=None):
-        return await self._request("POST", url(path), headers, [("csrf", self.csrf), *dict(fields).items()])
-
-    async def sign_in(self):
-        await self.post("/sign-in", {"name": "ann", "token": operator_token(self._system.store.secret)})
-        self.csrf = re.search(r'name="csrf" value="(\w+)"', (await self.get(url("/dead-letters"))).html)[1]
-        return self
-
-    async def _request(self, method, path, headers, data):
-        address = URL(self._origin + path, encoded=True)
-        async with (
-            aiohttp.ClientSession(cookies=self.cookies) as session,
-            session.request(method, address, headers=headers, data=data, allow_redirects=False) as response,
-        ):
-            self.cookies |= {name: cookie.value for name, cookie in response.cookies.items()}
-            body = await response.text()
-        text = " ".join(html.unescape(re.sub(r"<[^>]*>", " ", body)).split())
-        return SimpleNamespace(status=response.status, headers=response.headers, html=body, text=text)
-
-
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def bank(tmp_path_factory):
     directory = tmp_path_factory.mktemp("bank")
@@ -131,11 +100,6 @@ async def bank(tmp_path_factory):
 @pytest.fixture
 def visitor(bank):
     return Visitor(bank.system)
-
-
-def links(answer, text=""):
-    found = re.findall(rf'<a [^>]*href="(/console[^"]*)"[^>]*>{text}', answer.html)
-    return [html.unescape(link) for link in found]
 
 
 async def test_links_lead_to_pages_on_which_hostile_text_stays_text(visitor):

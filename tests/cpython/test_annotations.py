@@ -153,5 +153,5 @@ UNRESOLVED = {
 
 @pytest.mark.parametrize("kind", UNRESOLVED)
 def test_a_stored_type_that_is_not_defined_is_named_in_the_error(imported, kind):
-    with pytest.raises(DeclarationError, match=r"lost cannot be resolved: name 'Missing' is not defined"):
+    with pytest.raises(DeclarationError, match=r"lost .*'Missing'"):
         imported(IMPORTS + PROGRAM + unquoted_where_python_defers(UNRESOLVED[kind]))

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.diff.test_diff import Repository, rows
+from tests.diff.repository import Repository, rows
 from tests.docs.pages import PROJECT
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from actorkit.cli.main import main
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
 from actorkit.projection.verifying import verify_table
-from tests.otel.test_otel import OtelTill, OtelTotals, otel_settle
+from tests.otel.app import OtelTill, OtelTotals, otel_settle
 from tests.support.waiting import until
 
 MONITORING = Path(__file__).parents[2] / "deploy" / "monitoring"

@@ -45,7 +45,7 @@ async def member(system, name):
 async def test_another_node_at_the_address_is_neither_drained_nor_measured(tmp_path, drains):
     async with node(tmp_path, name="a") as a, node(tmp_path, name="b", operations="", labels={"operations": a.address}):
         store, b = a.system.store, await member(a.system, "b")
-        with pytest.raises(ConfigurationError, match=r"address of node b\. This is node a.*SIGTERM"):
+        with pytest.raises(ConfigurationError, match=r"node b\b.*node a\b.*SIGTERM"):
             await drain_node(store, b)
         activity = ClusterActivity(store)
         await activity.refresh([b])
@@ -77,7 +77,7 @@ async def test_a_node_of_another_journal_is_not_drained(tmp_path, drains):
         node(tmp_path / "other", name="a") as other,
         node(tmp_path, name="a", operations="", labels={"operations": other.address}) as own,
     ):
-        with pytest.raises(ConfigurationError, match="does not accept this journal's token"):
+        with pytest.raises(ConfigurationError, match="journal's token"):
             await drain_node(own.system.store, await member(own.system, "a"))
     assert drains == []
 

@@ -4,7 +4,6 @@ import asyncio
 import gc
 import subprocess
 import sys
-from datetime import timedelta
 
 import httpx
 import msgspec
@@ -16,97 +15,23 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
 from opentelemetry.trace import SpanKind, StatusCode
 
-from actorkit import (
-    ActorSystem,
-    Event,
-    HandlerFailed,
-    PersistentActor,
-    Rejected,
-    Run,
-    State,
-    applies,
-    command,
-    context,
-    query,
-    step,
-    workflow,
-)
+from actorkit import ActorSystem, HandlerFailed, Rejected, Run, context, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.otel import instrument, uninstrument
 from actorkit.persistence.records import decode_metadata
-from actorkit.projection import AtLeastOnce, Cause, Projections, Table, key, on
+from actorkit.projection import AtLeastOnce, Cause, Projections, on
+from tests.otel.app import OtelPaid, OtelTill, OtelTotals, current_span_name, otel_charge, otel_settle
 from tests.support.waiting import until
 from tests.workflow.kit import settings
 
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
 
 
-class OtelPaid(Event):
-    cents: int
-
-
-class OtelTotal(State):
-    cents: int = 0
-
-    @applies(OtelPaid)
-    def paid(self, event: OtelPaid) -> None:
-        self.cents += event.cents
-
-
-class OtelTill(PersistentActor[OtelTotal, OtelPaid]):
-    @command
-    def pay(self, cents: int) -> str:
-        if cents == 0:
-            raise Rejected("nothing to pay")
-        self.emit(OtelPaid(cents))
-        if cents < 0:
-            raise ValueError("a defect")
-        return current_span_name()
-
-    @command
-    def order(self) -> None:
-        self.emit(OtelPaid(1))
-        self.send(self.get(otel_settle, self.entity_id).start())
-
-    @command
-    def later(self) -> None:
-        self.remind("pay", self.pay(2), after=timedelta(0))
-
-    @query
-    def total(self) -> int:
-        return self.state.cents
-
-
 class OtelGo(msgspec.Struct):
     pass
 
 
-class OtelTotals(Table):
-    till: str = key()
-    cents: int = 0
-
-    @on(OtelPaid)
-    def paid(self, event: OtelPaid) -> None:
-        if event.cents == 13:
-            raise ValueError("unlucky")
-        self.cents += event.cents
-
-
-def current_span_name():
-    return getattr(otel.get_current_span(), "name", "")
-
-
 attempts = []
-
-
-@step
-async def otel_charge() -> str:
-    return current_span_name()
-
-
-@step
-def otel_blocking() -> str:
-    return current_span_name()
 
 
 @step
@@ -114,13 +39,6 @@ async def otel_flaky() -> None:
     attempts.append(1)
     if len(attempts) == 1:
         raise ConnectionError("try again")
-
-
-@workflow
-async def otel_settle(run: Run) -> list[str]:
-    names = [await otel_charge(), await otel_blocking()]
-    await run.get(OtelTill, "bank").pay(5)
-    return names
 
 
 @workflow
@@ -416,4 +334,4 @@ def test_bad_options_are_refused(options):
 def test_only_actorkit_otel_imports_opentelemetry():
     program = "import sys; sys.modules['opentelemetry'] = None; import actorkit.projection, actorkit.otel"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert "actorkit[otel]" in ended.stderr.splitlines()[-1]
+    assert "opentelemetry-api" in ended.stderr.splitlines()[-1]

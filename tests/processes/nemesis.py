@@ -33,7 +33,7 @@ from tests.processes.links import Links
 from tests.processes.namespaces import inside, why_not
 from tests.processes.nodes import Nodes, processes
 from tests.processes.story import Story
-from tests.replay.test_bookings import real_bookings
+from tests.replay.real_bookings import real_bookings
 
 CALLERS = 12
 OPERATIONS_MAX = 5_000_000

@@ -2,27 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
-from collections.abc import Sequence
 
 import pytest
 
+from tests.processes.link_runs import run
 from tests.processes.namespaces import inside, why_not
-from tests.processes.nodes import PROJECT
-
-RUN_MAX_S = 280
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-def run(command: Sequence[str]) -> str:
-    done = subprocess.run(
-        command, cwd=PROJECT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=RUN_MAX_S
-    )
-    print(done.stdout)
-    assert done.returncode == 0
-    return done.stdout
 
 
 def faults(links: str, *names: str) -> list[str]:

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from tests.processes.link_runs import run
 from tests.processes.namespaces import inside, why_not
-from tests.processes.test_links import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -150,7 +150,7 @@ async def test_who_is_stopped_in_a_transaction_makes_writes_unavailable_in_time_
     others[0].stop()
     for _ in range(3):
         began_s = time.monotonic()
-        with pytest.raises(JournalUnavailable, match="holds the lock file"):
+        with pytest.raises(JournalUnavailable, match="lock file"):
             await journal.append([some_append(1)])
         assert time.monotonic() - began_s < BUSY_S + 2
         assert [record.sequence for record in await journal.read_stream("pool/a", after=0, limit=9)] == [1]

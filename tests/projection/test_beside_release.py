@@ -9,8 +9,8 @@ import pytest
 
 from actorkit import ActorSystem
 from tests.compatibility.history import unpack_release
-from tests.projection.test_guards import run, table
-from tests.projection.test_troubles import Box
+from tests.projection.boxes import Box
+from tests.projection.kit import run, table
 
 OLD = """
 import asyncio, sys

@@ -17,8 +17,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections
 from actorkit.projection.columns import Columns
 from actorkit.projection.engine import engine_of
-from tests.projection.test_guards import table
-from tests.projection.test_troubles import Box, Put
+from tests.projection.boxes import Box, Put
+from tests.projection.kit import table
 
 Color = Enum("Color", {"RED": "red", "BLUE": "blue"})
 Size = StrEnum("Size", ["small", "large"])

@@ -9,7 +9,7 @@ from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applie
 from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import dead_letters, resolve_dead_letters
-from tests.projection.test_troubles import ask
+from tests.projection.boxes import ask
 from tests.retention.kit import MovableClock, Notebook, Noted
 from tests.support.waiting import until
 

@@ -7,8 +7,8 @@ import sqlalchemy as sa
 
 from actorkit import ActorSystem
 from actorkit.projection import Cause, Projection, Projections, ProjectionSettings, Table, key, on
-from tests.projection.test_guards import cli
-from tests.projection.test_troubles import Box, Other, Put, ask, is_soon
+from tests.projection.boxes import Box, Other, Put, ask, is_soon
+from tests.projection.kit import cli
 
 
 class Stock(Table):

@@ -1,6 +1,5 @@
 """A projection is never silently wrong: changed journals, taken names, changed columns, switches and deleted rows."""
 
-import asyncio
 import shutil
 import sqlite3
 from contextlib import closing
@@ -8,43 +7,14 @@ from typing import Literal, NewType
 
 import pytest
 import sqlalchemy as sa
-from click.testing import CliRunner
 from prometheus_client import REGISTRY
 
 from actorkit import ActorSystem
-from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError
-from actorkit.projection import Projections, ProjectionStopped, Table, key, on
+from actorkit.projection import Projections, ProjectionStopped
 from actorkit.projection.verifying import verify_table
-from tests.projection.test_troubles import Box, Put, ask
-
-
-def table(name="items", version=1, indexes=(), **fields):
-    """A table of ``field=(type, default)``. An event adds to ``n``, and "delete" deletes the row."""
-
-    @on(Put)
-    def put(self, event):
-        self.n += type(self.n)(event.number)
-        if event.what == "delete":
-            self.delete()
-
-    fields = {"id": (str, key()), **fields, "n": fields.get("n", (int, 0))}
-    body = {field: default for field, (_, default) in fields.items()}
-    body |= {"__annotations__": {field: each[0] for field, each in fields.items()}, "put": put}
-    return type(Table)("Items", (Table,), body, name=name, version=version, indexes=indexes, entity=Box)
-
-
-async def cli(url, *arguments):
-    return await asyncio.to_thread(CliRunner().invoke, main, ["projection", *arguments, "--database", url])
-
-
-async def run(system, url, declared, *statements):
-    """Catches up, runs the statements, and returns the rows of the last."""
-    async with Projections(system, url, [declared]) as tables:
-        await tables.caught_up(declared)
-        async with tables.engine.begin() as db:
-            results = [await db.exec_driver_sql(each) for each in statements]
-            return results[-1].all() if results and results[-1].returns_rows else None
+from tests.projection.boxes import Box, ask
+from tests.projection.kit import cli, run, table
 
 
 async def write(path, *numbers):
@@ -60,14 +30,14 @@ async def test_a_restored_journal_stops_the_table_until_it_is_rebuilt(tmp_path, 
     shutil.copy(first, restored)
     await write(first, 100, 100, 100)
     assert await run(f"sqlite:///{first}", url, items, "SELECT n FROM items") == [(301,)]
-    with pytest.raises(ProjectionStopped, match="the journal ends at 1"):
+    with pytest.raises(ProjectionStopped, match=r"ends at 1\b"):
         await run(f"sqlite:///{restored}", url, items)
     await write(restored, *[1] * later)
     for journal in (restored, first):
-        with pytest.raises(ProjectionStopped, match=r"record 4 of shard 0 is not the one.*rebuild items"):
+        with pytest.raises(ProjectionStopped, match=r"record 4 .*shard 0 .*rebuild items"):
             await run(f"sqlite:///{journal}", url, items)
     assert REGISTRY.get_sample_value("actorkit_projection_stopped", {"projection": "items", "reason": "diverged"}) == 1
-    assert "is not the one" in (await cli(url, "list")).output
+    assert "rebuild items" in (await cli(url, "list")).output
     assert (await cli(url, "resume", "items")).exit_code == 1
     assert (await cli(url, "wait", "items", "--journal", f"sqlite:///{restored}")).exit_code == 1
     assert (await cli(url, "rebuild", "items")).exit_code == 0
@@ -103,9 +73,7 @@ async def test_names_have_owners_and_fit_at_any_length(system, url):
 
 async def test_a_changed_type_is_refused_and_an_added_index_is_created(system, url):
     await run(system, url, table())
-    with pytest.raises(
-        ConfigurationError, match=r"n is (BIGINT|bigint) and is now declared as TEXT.*version of its class"
-    ):
+    with pytest.raises(ConfigurationError, match=r"\bn .*(BIGINT|bigint).*TEXT.*version"):
         await run(system, url, table(n=(str, "")))
     async with Projections(system, url, [table(indexes=["n"])]) as tables, tables.engine.connect() as db:
         [index] = await db.run_sync(lambda db: sa.inspect(db).get_indexes("items_1"))

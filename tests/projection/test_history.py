@@ -17,7 +17,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionStopped, on
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import list_projections
-from tests.projection.test_troubles import ask
+from tests.projection.boxes import ask
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook, Noted, Sizes
 from tests.retention.test_gaps import Shop, chore, opened

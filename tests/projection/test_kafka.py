@@ -10,8 +10,8 @@ from actorkit import ActorSystem
 from actorkit.projection import Projections, ProjectionSettings, on
 from actorkit.projection.kafka import CloudEvent, KafkaSink
 from tests.processes.ports import free_port
-from tests.projection.test_guards import cli
-from tests.projection.test_troubles import Box, Other, Put
+from tests.projection.boxes import Box, Other, Put
+from tests.projection.kit import cli
 
 POM = """<project><modelVersion>4.0.0</modelVersion><groupId>t</groupId><artifactId>t</artifactId><version>1</version>
 <dependencies><dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>

@@ -14,7 +14,7 @@ from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
 from actorkit.projection.kept import CURSOR, LETTER, OWN, SCHEMA, STATE
 from actorkit.projection.migrations import SCHEMA_VERSION, migrate
-from tests.projection.test_troubles import Sum
+from tests.projection.boxes import Sum
 
 VERSION_1 = """
 CREATE TABLE actorkit_projection (name TEXT NOT NULL, version INTEGER NOT NULL, tables JSON NOT NULL,

@@ -2,50 +2,22 @@
 
 import asyncio
 import random
-from datetime import timedelta
 
 import pytest
-import sqlalchemy as sa
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, workflow
+from actorkit import ActorSystem, workflow
 from actorkit.persistence.records import stamp_of
-from actorkit.projection import Projection, Projections, ProjectionSettings, ProjectionStopped, causal, on
+from actorkit.projection import Projections, ProjectionSettings, ProjectionStopped, causal
 from actorkit.projection.reading import Cursor
 from actorkit.sharding import incoming, leases, router
-from tests.projection.test_troubles import ask
-
-
-class Hopped(Event, name="ordered.hopped"):
-    chain: int
-    step: int
-
-
-class Nothing(State):
-    @applies(Hopped)
-    def hopped(self, event: Hopped) -> None: ...
-
-
-class Stone(PersistentActor[Nothing, Hopped], name="ordered.stone"):
-    @command
-    def hop(self, chain: int, step: int, more: int = 0) -> None:
-        self.emit(Hopped(chain, step))
-        if more:
-            self.send(self.get(Stone, f"{chain}-{step + 1}").hop(chain, step + 1, more - 1))
-
-    @command
-    def plan_hop(self, chain: int, step: int, after_s: int) -> None:
-        self.remind("hop", self.get(Stone, f"{chain}-{step}").hop(chain, step), after=timedelta(seconds=after_s))
+from tests.projection.boxes import ask
+from tests.projection.trail import Hopped, Stone, Trail, call_in_turn
 
 
 @workflow
 async def hops(run, chain: int) -> None:
     for step in range(4):
         await run.get(Stone, f"{chain}-{step}").hop(chain, step)
-
-
-async def call_in_turn(system, chain, steps=range(4)):
-    for step in steps:
-        await system.get(Stone, f"{chain}-{step}").hop(chain, step)
 
 
 class SlowHeads:
@@ -161,17 +133,6 @@ async def test_stamps_grow_across_a_reminder_for_another_entity_after_the_clock_
     assert [each.sequence for each in records] == [1, 2, 0, 1]
     stamps = [stamp_of(each.metadata) for each in records]
     assert stamps == sorted(set(stamps))
-
-
-class Trail(Projection, ordered=True):
-    rows = sa.Table("trail", sa.MetaData(), sa.Column("n", sa.Integer), sa.Column("step", sa.Integer))
-    fails_at = None
-
-    @on(Hopped)
-    async def hopped(self, event: Hopped, db) -> None:
-        await db.execute(sa.text(f"INSERT INTO {self.rows} SELECT count(*), {event.step} FROM {self.rows}"))
-        if event.step == self.fails_at:
-            raise ValueError("broken")
 
 
 async def test_a_failing_event_stops_the_whole_projection_until_it_is_fixed(url):

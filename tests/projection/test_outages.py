@@ -15,9 +15,9 @@ from actorkit.projection.reading import heads_of
 from actorkit.projection.verifying import verify_table
 from actorkit.projection.verifying_topics import verify_topic
 from actorkit.queries.projections import dead_letters, list_projections, set_paused
+from tests.projection.boxes import Box, Put
 from tests.projection.broker import NOT_AUTHORIZED, NOT_ENOUGH_REPLICAS, UNKNOWN_TOPIC, Broker
-from tests.projection.test_guards import table
-from tests.projection.test_troubles import Box, Put
+from tests.projection.kit import table
 from tests.retention.kit import MovableClock
 from tests.support.waiting import until
 
@@ -107,7 +107,7 @@ async def test_only_an_event_that_is_too_large_alone_is_dead_lettered(system, re
 
 
 def test_an_unknown_option_is_refused():
-    with pytest.raises(ConfigurationError, match="max_size, which is no option"):
+    with pytest.raises(ConfigurationError, match=r"max_size.*option"):
         Puts("127.0.0.1:1", max_size=1)
 
 

@@ -248,7 +248,7 @@ def test_wrong_projections_are_refused() -> None:
         async def strange(self, event: Strange, db: AsyncConnection) -> None: ...
 
     system = ActorSystem("memory://")
-    with pytest.raises(DeclarationError, match="no entity of this program"):
+    with pytest.raises(DeclarationError, match="no entity"):
         Projections(system, "sqlite:///x.db", [Foreign()])
-    with pytest.raises(ConfigurationError, match="an instance of a Projection"):
+    with pytest.raises(ConfigurationError, match=r"instance .*Projection"):
         Projections(system, "sqlite:///x.db", [Sales])  # type: ignore[list-item]

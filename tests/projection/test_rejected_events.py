@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem
 from actorkit.cli.main import main
 from actorkit.projection import Cause, Projection, Projections, ProjectionStopped, on
-from tests.projection.test_guards import cli, run, table
-from tests.projection.test_ordered import Trail, call_in_turn
-from tests.projection.test_troubles import Box, Put, ask, is_soon
+from tests.projection.boxes import Box, Put, ask, is_soon
+from tests.projection.kit import cli, run, table
+from tests.projection.trail import Trail, call_in_turn
 from tests.support.waiting import until
 
 

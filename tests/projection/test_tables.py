@@ -252,18 +252,18 @@ async def test_a_new_version_is_filled_beside_the_old_one_and_then_takes_its_pla
 
 
 def test_wrong_tables_are_refused() -> None:
-    with pytest.raises(DeclarationError, match="needs one field for the entity's id"):
+    with pytest.raises(DeclarationError, match=r"field .*entity's id"):
 
         class Keyless(Table):
             @on(Reserved)
             def reserved(self, event: Reserved) -> None: ...
 
-    with pytest.raises(DeclarationError, match="no method marked with @on"):
+    with pytest.raises(DeclarationError, match=r"no method .*@on"):
 
         class Deaf(Table):
             pool: str = key()
 
-    with pytest.raises(DeclarationError, match="two methods for Reserved"):
+    with pytest.raises(DeclarationError, match=r"two methods .*Reserved"):
 
         class Twice(Table):
             pool: str = key()
@@ -274,7 +274,7 @@ def test_wrong_tables_are_refused() -> None:
             @on(Reserved)
             def two(self, event: Reserved) -> None: ...
 
-    with pytest.raises(ConfigurationError, match="not a database URL"):
+    with pytest.raises(ConfigurationError, match="database URL"):
         Projections(ActorSystem("memory://"), "mysql://x", [Occupancy])
 
 

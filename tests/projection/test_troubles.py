@@ -12,47 +12,22 @@ from enum import Enum
 from math import nan
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import sqlalchemy as sa
 from click.testing import CliRunner
-from sqlalchemy.exc import IntegrityError, SQLAlchemyError
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, field
+from actorkit import ActorSystem, field
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, ProjectionSettings, Table, key, on
 from actorkit.projection.kept import LETTER
 from actorkit.projection.verifying import verify_table
+from tests.projection.boxes import SWITCH, Box, Other, Put, Sum, ask, is_soon
 from tests.support.waiting import until
-
-
-class Put(Event, name="trouble.put"):
-    number: int
-    what: str = ""
-
-
-class Other(Event, name="trouble.other"):
-    number: int
-
-
-class Nothing(State):
-    @applies(Put)
-    def put(self, event: Put) -> None: ...
-
-    @applies(Other)
-    def other(self, event: Other) -> None: ...
-
-
-class Box(PersistentActor[Nothing, Put | Other], name="trouble.box"):
-    @command
-    def put(self, number: int, what: str = "") -> None:
-        self.emit(Put(number, what))
-
-    @command
-    def other(self, number: int) -> None:
-        self.emit(Other(number))
 
 
 class Color(Enum):
@@ -60,35 +35,6 @@ class Color(Enum):
 
 
 FAST = ProjectionSettings(again_s=0.1)
-
-
-async def ask(projections: Projections, sql: str) -> list[tuple[Any, ...]]:
-    async with projections.engine.connect() as db:
-        return [tuple(row) for row in await db.execute(sa.text(sql))]
-
-
-async def is_soon(projections: Projections, sql: str, expected: list[tuple[Any, ...]]) -> None:
-    async def is_so() -> bool:
-        # Whoever asks for all columns while these change is told to ask again.
-        with suppress(SQLAlchemyError):
-            return await ask(projections, sql) == expected
-        return False
-
-    await until(is_so)
-
-
-class Sum(Table, name="sum_of_box"):
-    id: str = key()
-    n: int = 0
-
-    @on(Put)
-    def put(self, event: Put) -> None:
-        if event.what == "bad" and SWITCH["is_broken"]:
-            raise ValueError("\ud800 is half a character")
-        self.n += event.number
-
-
-SWITCH = {"is_broken": False}
 
 
 @pytest.mark.slow
@@ -149,7 +95,7 @@ async def test_one_entity_holds_up_nobody_else_whatever_is_wrong_with_it(tmp_pat
         assert [tuple(row) for row in found] == [("good", Decimal("10.5"))]
         assert await ask(boxes, "SELECT id FROM odd_box WHERE color = 'red' AND none IS NULL") == [("good",)]
         await boxes.caught_up(Odd)
-        with pytest.raises(TimeoutError, match="event 1 is a dead letter"):
+        with pytest.raises(TimeoutError, match=r"event 1 .*dead letter"):
             await boxes.reached(Odd, "tags", deadline_s=2.0)
 
 
@@ -305,7 +251,9 @@ async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: P
                 assert await ask(new, "SELECT two FROM turns") == [(7,)]
         async with Projections(system, url, [Three]) as failing:
             await failing.caught_up(Three)
-            await asyncio.sleep(1.5)
+            # A check switches to a version that has reached the heads which the previous check saw.
+            for _ in range(2):
+                await failing._projectors["turns"].health.check()
             assert await ask(failing, "SELECT two FROM turns") == [(7,)]
             await told("drop", "turns", "--version", "2")
             assert await ask(failing, "SELECT one FROM turns") == [(7,)]
@@ -322,9 +270,10 @@ async def test_with_so_many_events_put_aside_nothing_new_is_taken_until_there_ar
         await asyncio.gather(*(system.get(Box, f"bad-{number}").put(1, "bad") for number in range(3)))
         await boxes.caught_up(Sum)
         await is_soon(boxes, "SELECT count(*) FROM actorkit_dead_letter", [(3,)])
-        while not boxes._projectors["sum_of_box"].health.blocked:
-            await asyncio.sleep(0.01)
-        await asyncio.sleep(0.5)  # a page that it had begun before
+        projector = boxes._projectors["sum_of_box"]
+        await until(lambda: projector.health.blocked)
+        with patch.object(projector, "_advance", wraps=projector._advance) as advance:
+            await until(lambda: advance.called, "the end of the page that was begun before the block")
         await system.get(Box, "good").put(1)
         with pytest.raises(TimeoutError, match="1 records behind"):
             await boxes.reached(Sum, "good", deadline_s=2.0)
@@ -523,7 +472,7 @@ async def test_other_columns_without_another_version_are_refused_at_the_start(tm
     async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system:
         async with Projections(system, url, [Before]):
             pass
-        with pytest.raises(ConfigurationError, match="version of its class"):
+        with pytest.raises(ConfigurationError, match=r"other columns.*version"):
             async with Projections(system, url, [After]):
                 pass
 
@@ -546,7 +495,7 @@ def test_declarations_that_cannot_work_are_refused() -> None:
             @on(Put)
             def put(self, event: Other) -> None: ...
 
-    with pytest.raises(DeclarationError, match="Cause as its second"):
+    with pytest.raises(DeclarationError, match=r"Cause .*second"):
 
         class Turned(Projection):
             @on(Put)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gzip
 from datetime import date
-from functools import cache
 
 import pytest
 
@@ -16,20 +14,13 @@ from examples.capacity_service.bookings import (
     PoolFigures,
     PoolsBy,
     command_stream,
-    parse_bookings,
     peak_demand,
     recompute,
 )
 from examples.capacity_service.data.compact import compacted
-from examples.capacity_service.replay import BOOKINGS_FILE
+from tests.replay.real_bookings import real_bookings
 
 DAY_US = 86_400_000_000
-
-
-@cache
-def real_bookings() -> list[Booking]:
-    with gzip.open(BOOKINGS_FILE, "rt") as lines:
-        return parse_bookings(lines)
 
 
 def booking(number: int, *, lead_days: int = 3, nights: int = 2, released: date | None = None) -> Booking:

@@ -29,7 +29,7 @@ from examples.capacity_service.replay_driver import Driver, Figures
 from examples.capacity_service.replay_reads import Reads
 from tests.processes.nodes import Nodes, processes
 from tests.processes.ports import free_port
-from tests.replay.test_bookings import real_bookings
+from tests.replay.real_bookings import real_bookings
 
 pytestmark = pytest.mark.slow
 

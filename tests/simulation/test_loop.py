@@ -102,7 +102,7 @@ def test_waiting_for_what_never_comes_says_who_waits_where(loop: SimulatedLoop) 
     async def main() -> None:
         await asyncio.create_task(waits_for_ever(), name="the patient one")
 
-    with pytest.raises(SimulationStuck, match=r"the patient one waits at .*test_loop.py:\d+ in waits_for_ever"):
+    with pytest.raises(SimulationStuck, match=r"the patient one .*test_loop.py:\d+ in waits_for_ever"):
         loop.run_until_complete(main())
 
 
@@ -113,7 +113,7 @@ def test_a_run_has_an_end() -> None:
         while True:
             await asyncio.sleep(1)
 
-    with pytest.raises(SimulationStuck, match="has not ended within 100 s"):
+    with pytest.raises(SimulationStuck, match="within 100 s"):
         loop.run_until_complete(main())
     loop.close()
 

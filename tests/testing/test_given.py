@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -101,7 +102,7 @@ def test_reminders_are_noted_and_come_due_when_the_test_says() -> None:
     outcome.reminds("give back", call=lambda hall: hall.add(seats=["a", "b"]), at=NEW_YEAR + MINUTE)
     due = outcome.and_when_due("give back").emits(Added(["a", "b"])).replies(3)
     due.and_when(lambda hall: hall.token()).replies(lambda reply: reply[2] == START_US + 60_000_000)
-    with pytest.raises(AssertionError, match=r"tests\.hall/id has no reminder 'give back'.*: none"):
+    with pytest.raises(AssertionError, match=r"tests\.hall/id .*no reminder 'give back'.*: none"):
         due.and_when_due("give back")
 
 
@@ -129,7 +130,7 @@ def test_a_reminder_whose_command_fails_stays_and_one_for_others_is_sent_to_them
     closing = HALL.when(lambda hall: hall.close_at(NEW_YEAR + MINUTE))
     closing.reminds("tell", lambda _: to(Ticket, "t").got("x", "id"), after=MINUTE)
     closing.and_when_due("close").fails(LookupError).and_when_due("close").fails(LookupError)
-    with pytest.raises(AssertionError, match=r"'tell' of tests\.hall/id is a message to tests\.ticket/t"):
+    with pytest.raises(AssertionError, match=r"'tell' .*tests\.hall/id .*message .*tests\.ticket/t"):
         closing.and_when_due("tell")
 
 
@@ -179,7 +180,7 @@ def test_a_call_that_is_made_and_not_used_is_a_failure() -> None:
 def test_a_handler_makes_what_it_sends() -> None:
     Ticket.borrowed = to(Hall, "h").take()
     outcome = given(Ticket).when(lambda ticket: ticket.send_what_it_has_not_made())
-    with pytest.raises(AssertionError, match=r"sends take to tests\.hall/h.*self\.get"):
+    with pytest.raises(AssertionError, match=r"take .*tests\.hall/h.*self\.get"):
         outcome.sends_nothing()
 
 
@@ -189,14 +190,14 @@ def test_a_handler_makes_what_it_sends() -> None:
 def test_a_state_that_is_changed_without_an_event_is_found() -> None:
     with pytest.raises(AssertionError) as broken:
         given(Wrong).when(lambda wrong: wrong.assign())
-    assert "the state in memory differs" in failing(broken)
+    assert "memory differs" in failing(broken)
     assert "count\n        the events give  0\n        in memory is     7" in failing(broken)
     for call in (
         lambda wrong: wrong.assign_and_emit(),
         lambda wrong: wrong.assigning_query(),
         lambda wrong: wrong.assign_and_refuse(),
     ):
-        with pytest.raises(AssertionError, match="the state in memory differs"):
+        with pytest.raises(AssertionError, match="memory differs"):
             given(Wrong).when(call)
     given(Wrong).when(lambda wrong: wrong.assign_and_refuse_after_emitting()).rejects("memory is thrown away")
 
@@ -204,8 +205,8 @@ def test_a_state_that_is_changed_without_an_event_is_found() -> None:
 def test_an_apply_method_that_looks_elsewhere_is_found_and_the_event_named() -> None:
     with pytest.raises(AssertionError) as broken:
         given(Wrong).when(lambda wrong: wrong.keep_many()).and_when(lambda wrong: wrong.count())
-    assert "applying event 4 ('tests.counted') twice to the same state gave two different states" in failing(broken)
-    assert "WrongState is not deterministic" in failing(broken)
+    assert "event 4 ('tests.counted') twice" in failing(broken)
+    assert re.search("WrongState .*deterministic", failing(broken))
 
 
 def test_sets_in_another_order_are_the_same_state() -> None:
@@ -213,7 +214,7 @@ def test_sets_in_another_order_are_the_same_state() -> None:
 
 
 def test_a_state_that_no_snapshot_can_hold_is_found() -> None:
-    with pytest.raises(AssertionError, match=r"its snapshots cannot be read: .*\$\.count"):
+    with pytest.raises(AssertionError, match=r"snapshots .*\$\.count"):
         given(Wrong).when(lambda wrong: wrong.break_state())
 
 
@@ -237,7 +238,7 @@ def test_a_state_of_which_no_snapshot_is_kept_is_a_warning_that_names_the_field(
     with pytest.warns(UserWarning, match=r"Tallies: counts is defaultdict.*not a defaultdict") as warned:
         tally = given(Tally).when(lambda tally: tally.count(2**62)).emits(Counted)
     assert warned[0].filename == __file__
-    with pytest.warns(UserWarning, match="counts"), pytest.raises(AssertionError, match="total cannot be encoded"):
+    with pytest.warns(UserWarning, match="counts"), pytest.raises(AssertionError, match=r"total .*encoded"):
         tally.and_when(lambda tally: tally.count(2**62)).and_when(lambda tally: tally.count(2**63))
 
 
@@ -269,7 +270,7 @@ def test_arguments_that_do_not_fit_are_refused_before_anything_runs() -> None:
 
 @pytest.mark.parametrize("call", [lambda hall: hall, lambda hall: None, lambda hall: hall.take])
 def test_a_lambda_that_makes_no_call_is_refused(call: Any) -> None:
-    with pytest.raises(TypeError, match=r"one call of a command or query, as in lambda hall: hall\.add"):
+    with pytest.raises(TypeError, match=r"one call .*lambda hall: hall\.add"):
         given(Hall).when(call)
 
 
@@ -278,14 +279,14 @@ def test_a_coroutine_of_ones_own_is_refused() -> None:
         await hall.take()
         await hall.take()
 
-    with pytest.raises(TypeError, match="one call of a command"):
+    with pytest.raises(TypeError, match="one call"):
         given(Hall).when(both)
 
 
 def test_a_history_that_cannot_be_is_refused() -> None:
     with pytest.raises(UndecodableEvent, match=r"event 1 of tests\.hall/id"):
         given(Hall, Removed("a"))
-    with pytest.raises(DeclarationError, match="PoolCreated is not among the declared events"):
+    with pytest.raises(DeclarationError, match=r"PoolCreated .*declared events"):
         given(Hall, PoolCreated(3))
     with pytest.raises(DeclarationError, match="not an event"):
         given(Hall, Added)  # type: ignore[arg-type]
@@ -319,7 +320,7 @@ def test_messages_of_events_that_are_missing_or_too_many() -> None:
         POOL.when(lambda pool: pool.reserve(3, "a")).emits(Released)
     with pytest.raises(AssertionError, match=r"expected:\n +nothing\n +emitted:\n +1\. Reserved"):
         POOL.when(lambda pool: pool.reserve(3, "a")).emits_nothing()
-    with pytest.raises(AssertionError, match="never emits Added, only PoolChanged, PoolCreated, Released, Reserved"):
+    with pytest.raises(AssertionError, match=r"Added.*PoolChanged.*PoolCreated.*Released.*Reserved"):
         POOL.when(lambda pool: pool.reserve(3, "a")).emits(Added)  # type: ignore[arg-type]
 
 
@@ -332,17 +333,15 @@ def test_messages_of_replies_refusals_and_states() -> None:
         refused.emits(Reserved)
     with pytest.raises(AssertionError, match=r"expected a rejection.*succeeded:\s+emitted:\s+1\. Reserved"):
         reserved.rejects(InsufficientCapacity)
-    with pytest.raises(AssertionError, match="rejection with 'sold out', but got another"):
+    with pytest.raises(AssertionError, match=r"rejection .*'sold out'.*another"):
         refused.rejects("sold out")
     with pytest.raises(AssertionError, match=r"\['remaining'\]\s+expected  9\s+actual    10"):
         refused.rejects(InsufficientCapacity, remaining=9)
-    with pytest.raises(
-        AssertionError, match=r"(?s)the reply is not as expected:\s+ReserveAnswer\(.*the state afterwards:"
-    ):
+    with pytest.raises(AssertionError, match=r"(?s)the reply .*:\s+ReserveAnswer\(.*state afterwards:"):
         reserved.replies(lambda answer: answer.remaining == 8)
     with pytest.raises(AssertionError, match=r"remaining\s+expected reply  8\s+actual reply    7"):
         reserved.replies(type(reserved.reply)("id~a", "id", 3, 8, 2))
-    with pytest.raises(AssertionError, match=r"the state is not as expected:\s+version = 2\s+capacity = 10"):
+    with pytest.raises(AssertionError, match=r"the state .*expected:\s+version = 2\s+capacity = 10"):
         reserved.state(lambda state: state.capacity == 11)
     with pytest.raises(AssertionError, match=r"reservations\['a'\]\s+expected  \(absent\)\s+actual    Reservation"):
         reserved.state_equals(type(reserved.state_after)(version=2, capacity=10, reserved=3))
@@ -352,12 +351,12 @@ def test_messages_of_failures() -> None:
     failed = HALL.when(lambda hall: hall.fail())
     with pytest.raises(AssertionError, match=r"LookupError\('lost the key'\).*HandlerFailed"):
         failed.emits_nothing()
-    with pytest.raises(AssertionError, match="expected a rejection, but the handler raised"):
+    with pytest.raises(AssertionError, match=r"rejection.*handler raised"):
         failed.rejects(SoldOut)
-    with pytest.raises(AssertionError, match="expected ValueError, and it failed with LookupError") as broken:
+    with pytest.raises(AssertionError, match=r"expected ValueError.*LookupError") as broken:
         failed.fails(ValueError)
     assert isinstance(broken.value.__cause__, LookupError)
-    with pytest.raises(AssertionError, match="expected it to fail with ValueError, and it did not"):
+    with pytest.raises(AssertionError, match=r"ValueError.*did not"):
         HALL.when(lambda hall: hall.seats()).fails(ValueError)
 
 

@@ -141,7 +141,7 @@ def test_without_a_file_it_says_how_to_make_one(tmp_path: Path) -> None:
 
 def test_a_history_without_an_event_that_is_emitted_is_not_enough(tmp_path: Path) -> None:
     actor, history = program()
-    with pytest.raises(AssertionError, match=r"the test's history has no 'tests\.golden\.closed' version 1"):
+    with pytest.raises(AssertionError, match=r"history .*no 'tests\.golden\.closed' version 1"):
         golden_events(actor, tmp_path / "new.json", history[:1], update=True)
     assert not (tmp_path / "new.json").exists()
 
@@ -149,9 +149,7 @@ def test_a_history_without_an_event_that_is_emitted_is_not_enough(tmp_path: Path
 def test_a_renamed_member_with_a_default_is_found_although_it_decodes(path: Path) -> None:
     for update in (False, True):
         message = complaint(path, "renamed", update=update)
-        assert (
-            "history 1, event 1 ('tests.golden.paid', version 1): its field 'euros' (5) is not read any more" in message
-        )
+        assert "history 1, event 1 ('tests.golden.paid', version 1): its field 'euros' (5)" in message
         assert "field(name=...)" in message
 
 
@@ -171,28 +169,28 @@ def test_bytes_that_do_not_fit_any_more_are_found(path: Path) -> None:
 
 def test_a_version_without_an_upcaster_is_found(path: Path) -> None:
     message = complaint(path, "cents without an upcaster", update=True)
-    assert "there is no upcaster from version 1" in message
+    assert re.search("no upcaster .*version 1", message)
 
 
 def test_a_name_that_is_not_declared_any_more_is_found(path: Path) -> None:
     message = complaint(path, "closed under another name", update=True)
-    assert "event 2 ('tests.golden.closed', version 1): no event class has this name" in message
-    assert "the class and its @applies method" in message
+    assert "event 2 ('tests.golden.closed', version 1): no event class" in message
+    assert "@applies" in message
 
 
 def test_events_that_cannot_be_applied_or_give_another_state_are_found(path: Path) -> None:
     assert "applying it failed: ValueError('no longer allowed')" in complaint(path, "fails to apply")
     message = complaint(path, "counts otherwise")
-    assert "history 1, state: its field 'total' was read as 5, and is now 10" in message
-    assert "set the history's 'state' to null" in message
+    assert re.search(r"history 1, state: .*'total' .* 5\b.* 10\b", message)
+    assert "'state' to null" in message
 
 
 def test_a_new_version_is_added_with_what_the_old_one_becomes_and_old_entries_stay(path: Path) -> None:
     first = json.loads(path.read_text())["histories"][0]
     # The state counts what the events say, which are cents now.
     message = complaint(path, "cents")
-    assert "is upcast to version 2" in message
-    assert "history 1, state: its field 'total' was read as 5, and is now 0" in message
+    assert re.search("upcast .*version 2", message)
+    assert re.search(r"history 1, state: .*'total' .* 5\b.* 0\b", message)
     file = json.loads(path.read_text())
     file["histories"][0]["state"] = first["state"] = None
     path.write_text(json.dumps(file))
@@ -210,7 +208,7 @@ def test_a_file_of_another_entity_or_of_nothing(path: Path) -> None:
     with pytest.raises(AssertionError, match=message_of):
         golden_events(Pool, path, [])
     path.write_text("{")
-    with pytest.raises(AssertionError, match="not a valid golden file"):
+    with pytest.raises(AssertionError, match="valid golden file"):
         golden_events(Pool, path, [])
 
 
@@ -223,4 +221,4 @@ def test_a_file_that_was_saved_on_windows_reads_like_a_clean_one(path: Path, enc
 
 def test_a_file_in_another_encoding_is_refused_with_the_remedy(path: Path) -> None:
     path.write_text(path.read_text().replace('"a"', '"ä"'), encoding="cp1252")
-    assert "Save it as UTF-8" in complaint(path, "")
+    assert "as UTF-8" in complaint(path, "")

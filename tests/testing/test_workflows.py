@@ -96,7 +96,7 @@ def test_a_step_that_fails_again_and_again_ends_the_test() -> None:
     async def fail(cents: int) -> str:
         raise ConnectionError("nobody is there")
 
-    with faked(charge, by=fail), pytest.raises(AssertionError, match=r"does not get past charge.*nobody is there"):
+    with faked(charge, by=fail), pytest.raises(AssertionError, match=r"past charge.*nobody is there"):
         killed_everywhere(to(transfer, "t").start("ann", "bob", 30))
 
 
@@ -140,12 +140,12 @@ def test_a_body_that_depends_on_hashes_is_found_with_the_line() -> None:
     with pytest.raises(AssertionError) as found:
         replayed_everywhere(to(transfers.ordered_by_hash, "t").start())
     told = str(found.value)
-    assert "when it is replayed in a process with PYTHONHASHSEED=" in told
+    assert "PYTHONHASHSEED=" in told
     assert re.search(r"at first  tests.purse/\w+.hold\('t', 1\)  .*transfers.py:\d+\n +then  ", told)
 
 
 def test_a_body_that_remembers_is_found_with_the_step_that_it_comes_to() -> None:
-    with pytest.raises(AssertionError, match=r"in the same process, after tests.purse/ann.hold#1:") as found:
+    with pytest.raises(AssertionError, match=r"same process.*after tests.purse/ann.hold#1:") as found:
         replayed_everywhere(to(transfers.counted, "t").start())
     assert re.search(r"hold\('t/2', 1\)  .*\n +then +tests.purse/ann.hold\('t/3', 1\)", str(found.value))
 

@@ -84,7 +84,7 @@ def test_oversized_frames_are_refused_before_they_are_looked_at() -> None:
     assert len(Opener(1, b"", SETTINGS).open(frame)[1]) == limit - HEADER_BYTES
     with pytest.raises(FrameError, match="exceeds the limit"):
         Opener(1, b"", SETTINGS).open(frame + b"x")
-    with pytest.raises(FrameError, match="too large for a handshake"):
+    with pytest.raises(FrameError, match=r"too large .*handshake"):
         open_handshake(handshake_frame(FrameKind.HELLO, bytes(HANDSHAKE_BODY_MAX_BYTES + 1)))
 
 

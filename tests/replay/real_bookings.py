@@ -1,0 +1,15 @@
+"""Access to the real bookings."""
+
+from __future__ import annotations
+
+import gzip
+from functools import cache
+
+from examples.capacity_service.bookings import Booking, parse_bookings
+from examples.capacity_service.replay import BOOKINGS_FILE
+
+
+@cache
+def real_bookings() -> list[Booking]:
+    with gzip.open(BOOKINGS_FILE, "rt") as lines:
+        return parse_bookings(lines)
