@@ -134,7 +134,7 @@ async def test_who_writes_while_it_is_copied_is_noticed(source: KeptStore, urls:
         if not starting:
             starting.append(asyncio.create_task(take_shards(source, [3], owner="n1")))
 
-    with pytest.raises(JournalUnavailable, match="used.*copied"):
+    with pytest.raises(JournalUnavailable, match=r"used.*copied"):
         await copy_journal(source, copy, in_use=False, progress=start)
     assert await copy_journal(source, copy, in_use=False, progress=ignored)
     await copy.close()

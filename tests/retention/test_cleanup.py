@@ -308,7 +308,7 @@ async def test_archived_events_and_outcomes_are_removed_too(database, tmp_path):
 
 @pytest.mark.parametrize("period", [7, timedelta(0), "7d"])
 def test_keep_deleted_must_be_a_period(period):
-    with pytest.raises(DeclarationError, match="Wrong.*keep_deleted=.*timedelta"):
+    with pytest.raises(DeclarationError, match=r"Wrong.*keep_deleted=.*timedelta"):
 
         class Wrong(PersistentActor[Lines, Drafted], keep_deleted=period):
             pass

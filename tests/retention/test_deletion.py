@@ -249,7 +249,7 @@ async def test_a_store_that_cannot_delete_says_so(actor_system):
         removes_records = False
 
     system = await actor_system(Notebook, journal=Plain())
-    with pytest.raises(HandlerFailed, match="Plain.*deletion"):
+    with pytest.raises(HandlerFailed, match=r"Plain.*deletion"):
         await system.get(Notebook, "n").close()
 
 

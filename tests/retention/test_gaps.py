@@ -155,7 +155,7 @@ async def test_a_copy_catches_up_with_records_that_were_removed_since_it_began(s
         async def living(store):
             return ["a node"] * in_use
 
-        monkeypatch.setattr("actorkit.journal.copying._living_members", living)
+        monkeypatch.setattr("actorkit.journal.copying._live_members", living)
         target = journal_from_url(url)
         async with opened(shop.url) as source:
             try:

@@ -142,7 +142,7 @@ async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_ret
             assert process.ready, process.said
             async with ActorSystem(database.url, entities=[Notebook], owns=False) as system:
                 await until(lambda: [each.status for each in system.members] == [Status.UP] * 2)
-                with pytest.raises(ConfigurationError, match="packing.*release"):
+                with pytest.raises(ConfigurationError, match=r"packing.*release"):
                     await pack_gaps(store, {}, turn_on=True)
         await pack_gaps(store, {}, turn_on=True)
     finally:

@@ -244,7 +244,7 @@ async def test_the_commands_of_a_reused_id_act_again(actor_system, counts_remova
         await asyncio.sleep(HOUR + 60)
         assert await system.get(noting, "x").result() == count
         await asyncio.sleep(3 * HOUR)
-        with pytest.raises(Rejected, match="/x .*retention"):
+        with pytest.raises(Rejected, match=r"/x .*retention"):
             await system.get(noting, "x").cancel()
     assert await faults_of(journal) == []
 

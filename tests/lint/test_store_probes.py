@@ -1,0 +1,57 @@
+"""Only ``actorkit.journal.parts`` finds out which parts a store has."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+PACKAGE = Path(__file__).parents[2] / "actorkit"
+MAY_PROBE = {"journal/parts.py", "testing/forwarding.py"}
+"""The interceptor asks ``parts_of`` by the name of a part."""
+
+STORE = re.compile(r"(store|journal)$")
+STORE_CLASS = re.compile(r"\b(\w*Store|\w*Journal|Inbox|Standby|Maintenance|LocalFile|ArchiveReader)\b")
+
+
+def probes(source: str) -> Iterator[str]:
+    """Yield the expressions that inspect a store, bypass its overrides, or list members by a nameless heartbeat."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Attribute) and node.attr == "own_parts" and ast.unparse(node.value) != "self":
+            yield ast.unparse(node)
+        if not isinstance(node, ast.Call) or not node.args:
+            continue
+        name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
+        if (
+            (name in ("getattr", "hasattr", "vars") and STORE.search(ast.unparse(node.args[0])))
+            or (name in ("isinstance", "issubclass") and STORE_CLASS.search(ast.unparse(node.args[1])))
+            or (name in ("announce", "heartbeat") and ast.unparse(node.args[0]) == "''")
+        ):
+            yield ast.unparse(node)
+
+
+def test_no_other_module_probes_a_store() -> None:
+    found = [
+        f"{name}: {probe}"
+        for file in sorted(PACKAGE.rglob("*.py"))
+        if (name := file.relative_to(PACKAGE).as_posix()) not in MAY_PROBE
+        for probe in probes(file.read_text(encoding="utf-8"))
+    ]
+    assert found == [], "Ask parts_of(store) instead."
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "getattr(self._store, 'archive', None)",
+        "hasattr(journal, 'browser')",
+        "isinstance(source, InboxStore | SqliteJournal)",
+        "store.announce('', b'')",
+        "store.own_parts",
+    ],
+)
+def test_each_kind_of_probe_is_found(source: str) -> None:
+    assert len(list(probes(source))) == 1
