@@ -6,9 +6,9 @@ from typing import Final
 
 from actorkit.journal.parts import StreamScan, parts_of
 from actorkit.journal.protocols import Journal
-from actorkit.journal.records import DELETED_TYPE, ScannedStream
+from actorkit.journal.records import ScannedStream
 
-__all__ = ["DELETED_TYPE", "all_streams", "live_streams", "scan_streams"]
+__all__ = ["all_streams", "live_streams", "scan_streams"]
 
 
 _SCANNED_AT_ONCE: Final = 1_000
