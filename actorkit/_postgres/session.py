@@ -101,7 +101,9 @@ class Session:
         self.must_confirm = False
         """True after a write to a journal that requires a standby, until ``confirm``."""
         self.local_settings = ""
-        """SQL expressions that prepare a transaction behind a pooler."""
+        """An SQL expression that applies the session's settings to one transaction behind a pooler, and checks the
+        server.
+        """
         self._read_committed: bool = probe["isolation"] == "read committed"
         self._schema = ""
         self._guard = ""

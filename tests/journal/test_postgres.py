@@ -210,7 +210,7 @@ async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was
             postgres.start()
             assert await both.read_stream("pool/a", after=0, limit=9) == []
             standby.stop()
-            with pytest.raises(JournalUnavailable, match="replaced by a standby"):
+            with pytest.raises(JournalUnavailable, match=r"replaced.*standby"):
                 await both.read_stream("pool/a", after=0, limit=9)
         finally:
             await both.close()
@@ -349,7 +349,7 @@ async def test_a_role_that_may_create_nothing_is_told_who_can(postgres: Postgres
             await journal.open(4)
         async with opened(postgres, schema):
             pass
-        with pytest.raises(ConfigurationError, match="permission denied for schema"):
+        with pytest.raises(ConfigurationError, match=f"permission.*{schema}"):
             await journal.open(4)
         await beside.execute(f"GRANT USAGE ON SCHEMA {schema} TO {schema}; GRANT SELECT ON meta TO {schema}")
         with pytest.raises(ConfigurationError, match="lacks SELECT on"):

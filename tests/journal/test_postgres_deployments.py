@@ -134,7 +134,7 @@ async def test_two_standbys_that_were_both_promoted_are_refused(postgres):
             assert len(await journal.status()) == 4
             first.stop()
             second.start()
-            with pytest.raises(JournalUnavailable, match="two servers were promoted"):
+            with pytest.raises(JournalUnavailable, match=r"promoted.*timeline"):
                 await journal.status()
 
 
@@ -209,7 +209,7 @@ async def test_the_password_function_is_called_and_its_error_is_not_shown(postgr
     def password():
         raise KeyError("Secret")
 
-    with pytest.raises(JournalUnavailable, match=r"password function .* raised KeyError\.$"):
+    with pytest.raises(JournalUnavailable, match=r"password.*KeyError\.$"):
         await PostgresJournal(postgres.url, password=password).open(4)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from actorkit.journal.parts import parts_of
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.test_postgres import asking, opened
 
@@ -24,7 +25,10 @@ async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres
 
         async def look_up():
             found = await journal.find_key("pool/a", "k12000", since_us=0)
-            return [found and found.outcome, *await journal.find_keys([("pool/a", key, 0) for key in ("k12000", "k")])]
+            return [
+                found and found.outcome,
+                *await parts_of(journal).bulk.find_keys([("pool/a", key, 0) for key in ("k12000", "k")]),
+            ]
 
         async def rows_read():
             await journal._database.general.read("SELECT pg_stat_force_next_flush()")

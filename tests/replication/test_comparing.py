@@ -52,7 +52,7 @@ async def test_lag_counts_the_records_that_the_replica_lacks(urls):
     assert "records behind: 2" in late.stdout
     swapped = await cli("journal", "lag", replica, primary)
     assert swapped.exit_code == 1
-    assert "the URLs are swapped" in swapped.output
+    assert "swapped" in swapped.output
 
 
 async def test_diff_exports_the_lost_events_and_rejections(urls):

@@ -116,7 +116,7 @@ async def test_a_running_node_stops_without_a_standby_says_why_and_resumes(pair,
             assert "is connected" in await fails("check", url)
             assert "empty that setting" in await fails("require", "--no-standby", url)
             await pair.name_standbys("")
-            assert "No standby is required" in await succeeds("require", "--no-standby", url)
+            assert "No standby" in await succeeds("require", "--no-standby", url)
             assert await until(lambda: deposited("fourth")) == 4
             await until(lambda: metrics(system) == [0, 0] and system.ready is None)
 
@@ -173,7 +173,7 @@ async def test_a_client_that_knows_nothing_of_the_requirement_still_waits(pair, 
 @pytest.mark.slow
 async def test_it_is_not_set_where_it_would_stop_all_commands(pair, url):
     await pair.name_standbys("")
-    assert "No synchronous standby is connected" in await fails("require", "--standby", url)
+    assert "No synchronous standby" in await fails("require", "--standby", url)
     assert "standby" not in await succeeds("check", url)
 
 

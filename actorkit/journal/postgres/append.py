@@ -30,7 +30,7 @@ _log = structlog.get_logger("actorkit.journal")
 
 _WAITING_MAX: Final = 64
 _TRIES_MAX: Final = 64
-"""The most tries for one batch. Only another process that appends under the same epochs can use them all up."""
+"""The maximum number of plans for one batch. Only another process that appends under the same epochs can exhaust it."""
 _LOOK_UP = """
     SELECT NULL::bytea AS name, shard::bigint AS number, epoch, head FROM shard WHERE shard = ANY($1::integer[])
     UNION ALL

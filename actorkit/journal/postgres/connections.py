@@ -129,7 +129,7 @@ class Connections:
         timer = asyncio.get_running_loop().call_later(self._settings.long_timeout_s, session.raw.terminate)
         try:
             if not session.pooled:
-                # A concurrent index build waits for older transactions, and holds up nobody meanwhile.
+                # A concurrent index build waits for older transactions, and blocks no other session meanwhile.
                 await session.raw.execute("SET lock_timeout = 0")
             await work(session.raw)
         except MISTAKES as error:

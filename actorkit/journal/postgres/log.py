@@ -42,7 +42,9 @@ _READ_LOGS: Final = f"""
     SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(first, last) CROSS JOIN LATERAL (
         {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
     ORDER BY found.log"""  # noqa: S608 - our own constants
-"""Reads ranges of the logs. Without the ``LIMIT`` the planner would expect most of the table."""
+"""Reads a range of positions from each of several logs. Without the ``LIMIT`` the planner would expect to read most of
+the table.
+"""
 _NEWEST_OF_KEY = """
     SELECT * FROM (
         SELECT record.* FROM record CROSS JOIN LATERAL generate_series(log, log)

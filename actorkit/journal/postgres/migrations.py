@@ -90,7 +90,11 @@ BEGIN
 END $$;
 CREATE TRIGGER posted AFTER INSERT ON inbox FOR EACH STATEMENT EXECUTE FUNCTION posted();
 """
-"""The inbox, into which other programs insert commands within their own transactions."""
+"""The inbox, into which other programs insert commands within their own transactions.
+
+Of concurrent transactions only one sends a notification, because transactions that notify commit one at a time. A
+notified node therefore keeps polling for a while.
+"""
 
 _RUNS: Final = """
 CREATE TABLE run(
@@ -136,8 +140,9 @@ ALTER TABLE inbox ADD CONSTRAINT names_too_long
 ALTER TABLE secret REPLICA IDENTITY FULL;
 ALTER TABLE form REPLICA IDENTITY FULL;
 """
-"""Logical replication needs a replica identity for the two tables without a primary key. The functions of this
-revision work without the WAL functions and with any schema name."""
+"""Limits the size of names in the inbox, and gives the two tables without a primary key the replica identity that
+logical replication needs. The server functions installed with it need no WAL functions and accept any schema name.
+"""
 
 _FEATURES: Final = """
 CREATE FUNCTION reject_old_member() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from actorkit.journal.records import Append, NewEvent
 
@@ -17,39 +17,51 @@ _BYTEA, _INT8, _INT4 = 17, 20, 23
 """The fixed OIDs of these built-in types."""
 _PAIR: Final = struct.Struct(">ii")
 _BIGINT: Final = _PAIR.pack(_INT8, 8)
-_NULL_BYTEA: Final = _PAIR.pack(_BYTEA, -1)
+_NULL: Final = -1
+"""The size that stands for a null."""
 
 _HEAD: Final = struct.Struct(">16si8sq8sq8sq")
 _HEAD_START: Final = _PAIR.pack(_HEAD.size - 4, 4) + _PAIR.pack(_INT4, 4)
 
-_RECORD_START: Final = struct.pack(">i", 11) + _BIGINT
-_NUMBERS: Final = struct.Struct(">i12sq8sq8sq8sq8sq8sq")
-"""The start of a record's row: its size, then the columns from ``log`` to ``epoch``."""
-_NUMBERS_WITHOUT_SEQUENCE: Final = struct.Struct(">i12sq8sq16sq8sq8sq")
-_NULL_SEQUENCE: Final = _PAIR.pack(_INT8, -1) + _BIGINT
-_FIXED_BYTES: Final = _NUMBERS.size - 4 + 2 * _PAIR.size
-"""The size of an event's row without its type, key and outcome columns, and without its payload and metadata."""
-_PIECES: Final = 8
+_RECORD_COLUMNS: Final = 11
+_NUMBERS: Final = struct.Struct(">16sq8sq8sq24sq8sq")
+"""The start of a record's row, up to the column ``epoch``. The column ``version`` is inside the 24 constant bytes."""
+_NUMBERS_WITHOUT_SEQUENCE: Final = struct.Struct(">16sq8sq8s24sq8sq")
+_pack_numbers: Final = _NUMBERS.pack
+_NULL_BIGINT: Final = _PAIR.pack(_INT8, _NULL)
+_PIECES: Final = 9
 """The number of byte strings that ``PackedRecords`` keeps for each row."""
 _NO_EVENT: Final = (NewEvent("", 0, b""),)
-_pack_numbers: Final = _NUMBERS.pack
+
+_Shape: TypeAlias = tuple[bool, str, int, int, int, int, int]
+"""Whether a record is an event, its type and version, and the sizes of its payload, metadata, key and outcome."""
+
+_LAYOUTS_MAX: Final = 4096
+_layouts: Final[dict[_Shape, tuple[bytes, ...]]] = {}
+"""The results of ``_layout``. An application's records have few shapes, so most rows need only their numbers packed."""
 
 
-class _ByteaHeaders(dict[int, bytes]):
-    """The bytes that precede a ``bytea`` value of each size. The rows of a batch have few different sizes."""
+def _layout(shape: _Shape) -> tuple[bytes, ...]:
+    """Return and cache the bytes that all rows of one shape share.
 
-    def __missing__(self, size_bytes: int) -> bytes:
-        header = self[size_bytes] = _PAIR.pack(_BYTEA, size_bytes)
-        return header
-
-
-class _TypeColumns(dict[str, bytes]):
-    """The packed column ``type`` for each event type."""
-
-    def __missing__(self, type: str) -> bytes:
-        name = type.encode()
-        column = self[type] = _PAIR.pack(_BYTEA, len(name)) + name
-        return column
+    They are the row's start, the version, the type with the payload's header, and the headers of the last three values.
+    """
+    is_event, type, version, *sizes_bytes = shape
+    name = type.encode()
+    payload, metadata, key, outcome = (_PAIR.pack(_BYTEA, size_bytes) for size_bytes in sizes_bytes)
+    numbers = _NUMBERS if is_event else _NUMBERS_WITHOUT_SEQUENCE
+    row_bytes = numbers.size - 4 + sum(_PAIR.size + max(size_bytes, 0) for size_bytes in (len(name), *sizes_bytes))
+    if len(_layouts) >= _LAYOUTS_MAX:
+        _layouts.clear()
+    layout = _layouts[shape] = (
+        _PAIR.pack(row_bytes, _RECORD_COLUMNS) + _BIGINT,
+        _BIGINT + struct.pack(">q", version) + _BIGINT,
+        _PAIR.pack(_BYTEA, len(name)) + name + payload,
+        metadata,
+        key,
+        outcome,
+    )
+    return layout
 
 
 class PackedHeads(list[tuple[int, int, int, int]]):
@@ -68,12 +80,8 @@ class PackedHeads(list[tuple[int, int, int, int]]):
 class PackedRecords:
     """The ``PackedArray`` of a batch's records. Each row is packed as it is added, without copying its payload."""
 
-    __slots__ = ("_headers", "_pieces", "_types")
-
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        self._headers = _ByteaHeaders()
-        self._types = _TypeColumns()
 
     def __len__(self) -> int:
         return len(self._pieces) // _PIECES
@@ -87,41 +95,32 @@ class PackedRecords:
             UnicodeEncodeError: A text is not valid Unicode.
             struct.error: A number does not fit in 64 bits.
         """
-        headers, metadata, events, bigint = self._headers, append.metadata, append.events, _BIGINT
-        last = log + (len(events) or 1)
-        key = outcome = _NULL_BYTEA
-        for event in events or _NO_EVENT:
+        metadata, is_event = append.metadata, bool(append.events)
+        last = log + len(append.events)
+        key = outcome = b""
+        key_bytes = outcome_bytes = _NULL
+        for event in append.events or _NO_EVENT:
             log += 1
             sequence += 1
-            if log == last:
+            if log >= last:
                 if append.key is not None:
                     key = append.key.encode()
-                    key = headers[len(key)] + key
+                    key_bytes = len(key)
                 if append.outcome is not None:
-                    outcome = headers[len(append.outcome)] + append.outcome
-            type, payload = self._types[event.type], event.payload
-            payload_bytes, metadata_bytes = len(payload), len(metadata)
-            size_bytes = _FIXED_BYTES + len(type) + payload_bytes + metadata_bytes + len(key) + len(outcome)
-            if events:
+                    outcome = append.outcome
+                    outcome_bytes = len(outcome)
+            payload = event.payload
+            shape = is_event, event.type, event.version, len(payload), len(metadata), key_bytes, outcome_bytes
+            start, version, type, metadata_header, key_header, outcome_header = _layouts.get(shape) or _layout(shape)
+            if is_event:
                 numbers = _pack_numbers(
-                    size_bytes, _RECORD_START, log, bigint, stream_id, bigint, sequence,
-                    bigint, event.version, bigint, append.time_us, bigint, append.epoch,
-                )  # fmt: skip
+                    start, log, _BIGINT, stream_id, _BIGINT, sequence, version, append.time_us, _BIGINT, append.epoch
+                )
             else:
                 numbers = _NUMBERS_WITHOUT_SEQUENCE.pack(
-                    size_bytes - 8, _RECORD_START, log, bigint, stream_id, _NULL_SEQUENCE,
-                    event.version, bigint, append.time_us, bigint, append.epoch,
-                )  # fmt: skip
-            self._pieces += (
-                numbers,
-                type,
-                headers[payload_bytes],
-                payload,
-                headers[metadata_bytes],
-                metadata,
-                key,
-                outcome,
-            )
+                    start, log, _BIGINT, stream_id, _NULL_BIGINT, version, append.time_us, _BIGINT, append.epoch
+                )
+            self._pieces += numbers, type, payload, metadata_header, metadata, key_header, key, outcome_header, outcome
 
     def packed(self) -> bytes:
         return b"".join(self._pieces)
@@ -132,14 +131,14 @@ class PackedRecords:
 
 def _unpacked(pieces: Sequence[bytes]) -> tuple[Any, ...]:
     """Return the columns of the row that ``PackedRecords.add`` made these pieces of."""
-    numbers, type, _, payload, _, metadata, key, outcome = pieces
+    numbers, type, payload, _, metadata, key_header, key, outcome_header, outcome = pieces
     if len(numbers) == _NUMBERS.size:
-        columns = _NUMBERS.unpack(numbers)[2::2]
+        _, log, _, stream_id, _, sequence, version, time_us, _, epoch = _NUMBERS.unpack(numbers)
     else:
-        log, stream_id, *rest = _NUMBERS_WITHOUT_SEQUENCE.unpack(numbers)[2::2]
-        columns = log, stream_id, None, *rest
-    return *columns, _value(type), payload, metadata, _value(key), _value(outcome)
-
-
-def _value(column: bytes) -> bytes | None:
-    return None if column == _NULL_BYTEA else column[_PAIR.size :]
+        _, log, _, stream_id, _, version, time_us, _, epoch = _NUMBERS_WITHOUT_SEQUENCE.unpack(numbers)
+        sequence = None
+    inner, null = slice(_PAIR.size, -_PAIR.size), _PAIR.pack(_BYTEA, _NULL)
+    return (
+        log, stream_id, sequence, int.from_bytes(version[inner], signed=True), time_us, epoch, type[inner], payload,
+        metadata, None if key_header == null else key, None if outcome_header == null else outcome,
+    )  # fmt: skip

@@ -86,7 +86,8 @@ CREATE OR REPLACE TRIGGER require_standby BEFORE INSERT OR UPDATE OR DELETE ON {
     EXECUTE FUNCTION {schema}.require_standby();
 ALTER TABLE {schema}.{table} ENABLE ALWAYS TRIGGER require_standby;
 """
-"""Fires once per transaction, and also under ``session_replication_role = replica``."""
+"""The trigger on each of ``_TABLES``. It fires once per transaction, even under ``session_replication_role = replica``.
+"""
 
 _REMOVE: Final = """
 DROP FUNCTION IF EXISTS {schema}.require_standby, {schema}.standby_has_commits, {schema}.standby_state CASCADE"""

@@ -53,6 +53,8 @@ class PostgresJournal(ComposedStore):
         password: A function that returns the password for each new connection, for passwords that rotate.
     """
 
+    archive: ArchiveReader
+    """The reader of archived records. Each `open` replaces it."""
     pipelined = False
     """False, because each batch is planned from the results of the previous one."""
 
@@ -136,7 +138,7 @@ class PostgresJournal(ComposedStore):
 
     @property
     def generation(self) -> int:
-        """Increases with each promotion, restore or major upgrade, even while the journal is open."""
+        """A number that increases with each promotion, restore or major upgrade, even while the journal is open."""
         return self._database.general.generation
 
     @property
