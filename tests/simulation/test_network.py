@@ -53,8 +53,16 @@ async def test_within_a_connection_order_is_kept_and_elsewhere_it_is_not(
     assert sorted(stations["c"].heard) == sorted(sent)
 
 
-@pytest.mark.parametrize("seed", range(200))
-async def test_order_is_kept_whatever_the_clock_is_rounded_to(seed: int) -> None:
+def test_order_is_kept_whatever_the_clock_is_rounded_to() -> None:
+    reordered = []
+    for seed in range(200):
+        with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+            if not runner.run(keeps_order(seed)):
+                reordered.append(seed)
+    assert reordered == []
+
+
+async def keeps_order(seed: int) -> bool:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, SimulatedLoop)
     network = Network(loop, stream(seed, "n"))
@@ -64,7 +72,7 @@ async def test_order_is_kept_whatever_the_clock_is_rounded_to(seed: int) -> None
         if number % 3 == 0:
             await asyncio.sleep(0.000_7)
     await asyncio.sleep(1)
-    assert [message for _, message in station.heard] == [b"%03d" % number for number in range(300)]
+    return [message for _, message in station.heard] == [b"%03d" % number for number in range(300)]
 
 
 async def test_a_cut_is_one_way_and_takes_what_is_on_its_way(network: Network, stations: dict[str, Station]) -> None:
